@@ -20,6 +20,8 @@ from agents.cli.tables import format_table
 from agents.errors import AgentError, NotFoundError, RefusedError
 from agents.exit_codes import ExitCode
 
+pytestmark = pytest.mark.extended
+
 
 def _print_answer(arguments: argparse.Namespace) -> ExitCode | None:
     print_result(get_common_options(arguments), "Answer", {"items": [1]}, "one\n")

@@ -16,6 +16,8 @@ import pytest
 from agents.cli.colors import colorize
 from agents.cli.progress import _ProgressLine
 
+pytestmark = pytest.mark.extended
+
 PROGRAM = """
 import sys, time
 from agents.cli.options import add_common_options, get_common_options

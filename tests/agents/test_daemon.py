@@ -18,6 +18,8 @@ from agents.errors import BusyError, RefusedError
 from agents.exit_codes import ExitCode
 from agents.service.daemon import Daemon, run_daemon
 
+pytestmark = pytest.mark.extended
+
 ROOT = Path(__file__).parents[2]
 PROGRAM = """
 import asyncio, os, sys, time

@@ -44,6 +44,7 @@ def test_every_alias_for_an_old_name_resolves_to_the_renamed_object():
                 assert inspect.getattr_static(owner, name) is inspect.getattr_static(owner, new), f"{module_name}.{old}"
 
 
+@pytest.mark.extended
 def test_only_the_compatibility_code_imports_old_names():
     uses = []
     for folder in (*PACKAGES, "tests", "benchmarks", "examples", "packaging"):

@@ -12,7 +12,7 @@ from tests.support.etcd_binaries import etcd_binaries
 from tests.support.recorder import UnmanagedEtcd, recording_site
 from tests.support.released import RELEASES, unpack_released
 
-pytestmark = pytest.mark.etcd
+pytestmark = [pytest.mark.etcd, pytest.mark.extended]
 KEY = "/registry/namespaces/shop"
 
 

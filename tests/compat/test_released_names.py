@@ -28,7 +28,11 @@ class ReleasedSignature:
     positional_only: int = 0
 
 
-@pytest.fixture(scope="module", params=RELEASES, ids=lambda commit: commit[:7])
+#: `make test` checks only the first and the latest release.
+PARAMETERS = (RELEASES[0], *(pytest.param(each, marks=pytest.mark.extended) for each in RELEASES[1:-1]), RELEASES[-1])
+
+
+@pytest.fixture(scope="module", params=PARAMETERS, ids=lambda commit: commit[:7])
 def definitions(request):
     return list_released_definitions(request.param)
 

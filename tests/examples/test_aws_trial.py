@@ -26,6 +26,8 @@ from tests.fakes.clock import FakeClock
 from tests.machines.harness.shell import eventually
 from tests.support.transcripts import check_transcript
 
+pytestmark = pytest.mark.extended
+
 SCRIPT = Path(__file__).resolve().parents[2] / "examples/aws_trial.py"
 TRIAL = Trial(account="123456789012", region="eu-west-1", name="trial-0123456789ab")
 OTHER = Trial(account="123456789012", region="eu-west-1", name="trial-0123456789ac")

@@ -35,6 +35,8 @@ from examples.state_store.stand_ins import list_stub_paths, write_stub_assets
 from examples.state_store.write import build_example_cluster, write_state_store
 from tests.support.etcd_binaries import etcd_binaries
 
+pytestmark = pytest.mark.extended
+
 NOW = datetime(2026, 11, 20, 12, 0, tzinfo=UTC)
 ROOT = Path(__file__).resolve().parents[2]
 

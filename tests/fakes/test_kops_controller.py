@@ -28,6 +28,8 @@ from tests.fakes.issued_certificates import CERTIFICATES, CILIUM_CA, Signer, cer
 from tests.fakes.kops_controller import CILIUM_KEYPAIR_ID, KEYPAIR_ID, KopsController
 from tests.fakes.node_tokens import Identity
 
+pytestmark = pytest.mark.extended
+
 ROOT = Path(__file__).resolve().parents[2]
 CLOCK = FakeClock(datetime(2026, 5, 1, 12, tzinfo=UTC))
 KEY = to_kops_public_key_pem(export_public_key_pem(generate_rsa_key())).decode()

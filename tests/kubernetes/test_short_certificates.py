@@ -27,7 +27,7 @@ LIFETIME = timedelta(minutes=10)
 MINUTES = float(os.environ.get("CERTIFICATES_MINUTES", "12"))
 CERTS = f"{WITH_CREDENTIALS}/opt/kops/bin/nodeup certs --conf /opt/kops/conf/kube_env.yaml"
 
-pytestmark = [pytest.mark.machine, pytest.mark.certificates, pytest.mark.timeout(60 * MINUTES + 1200)]
+pytestmark = [pytest.mark.machine, pytest.mark.slow, pytest.mark.timeout(60 * MINUTES + 1200)]
 
 
 @pytest.fixture

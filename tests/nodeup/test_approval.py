@@ -23,6 +23,8 @@ from nodeup.doctor.collectors.configuration import collect_configuration
 from nodeup.facts.machine_identity import BOOT_ID, read_boot_instance
 from tests.nodeup.approving_machine import WORKERS, Machine, keysets, machine, report_revision
 
+pytestmark = pytest.mark.extended
+
 __all__ = ["keysets", "machine"]
 
 

@@ -26,6 +26,8 @@ from tests.fakes.run_context import keyset
 from tests.nodeup.boot_configs import CONFIG, boot
 from tests.support.s3 import S3Server, s3_server
 
+pytestmark = pytest.mark.extended
+
 CONFIG_KEY = "igconfig/control-plane/cp/nodeupconfig.yaml"
 CA_KEY = "pki/private/kubernetes-ca/keyset.yaml"
 

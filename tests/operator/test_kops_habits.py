@@ -26,6 +26,8 @@ from tests.fakes.kube_api import KubeCluster
 from tests.nodeup.cluster.rollout.client.simulated_cluster import write_store
 from tests.support.http import http_server
 
+pytestmark = pytest.mark.extended
+
 CLUSTER = "demo.example.com"
 OTHER = "other.example.com"
 GROUP = "nodes-us-east-1a"

@@ -17,6 +17,8 @@ from tests.support.command_lines import (
     get_subcommand_parser,
 )
 
+pytestmark = pytest.mark.extended
+
 ROOT = Path(__file__).parents[2]
 PAGES = sorted([ROOT / "README.md", *(ROOT / "docs").rglob("*.md")])
 

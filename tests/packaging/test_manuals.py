@@ -13,6 +13,8 @@ from packages import populate_package_tree
 
 from agents.cli._builtin_commands import get_subcommand_parsers
 
+pytestmark = pytest.mark.extended
+
 
 def test_every_program_and_subcommand_has_man_page() -> None:
     names = {Path(path).name for path in build_man_pages()}
@@ -33,7 +35,6 @@ def test_man_pages_list_every_command_and_compare_similar_ones() -> None:
     assert ".SH WHICH COMMAND TO USE\n.TP\n\\fBhistory\\fR" in pages["/usr/share/man/man8/etcd-manager-log.8"]
 
 
-@pytest.mark.extended
 def test_packages_include_man_pages(tmp_path: Path) -> None:
     program = tmp_path / "nodeup"
     program.write_text("")

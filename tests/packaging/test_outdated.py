@@ -13,6 +13,8 @@ from parts import LOCK, PYTHON_MINOR, SUITE, parse_lock
 
 from tests.support.ports import free_port
 
+pytestmark = pytest.mark.extended
+
 
 @pytest.mark.parametrize(
     ("series", "today", "status"),

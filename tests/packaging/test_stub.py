@@ -23,6 +23,8 @@ import pytest
 import zstd_frames
 from bundle import _prepend_stub
 
+pytestmark = pytest.mark.extended
+
 COREUTILS = (
     "cat",
     "chmod",

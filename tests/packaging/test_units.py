@@ -9,6 +9,8 @@ from pathlib import Path
 
 import pytest
 
+pytestmark = pytest.mark.extended
+
 ROOT = Path(__file__).resolve().parents[2]
 
 #: Directives that systemd 257 supports (`systemd --dump-configuration-items`) and 239 does not

@@ -27,6 +27,8 @@ from nodeup.bootstrap import client
 from tests.parsers.table import read_changes
 from tests.support.http import FakeResponse, http_server
 
+pytestmark = pytest.mark.extended
+
 DOCS = Path(__file__).resolve().parents[2] / "docs/reference/contracts.md"
 MIB = 1 << 20
 #: The limits in the order in which the docs page lists them.

@@ -11,6 +11,8 @@ import pytest
 from agents.errors import AgentError
 from tests.parsers.table import PARSERS, load_example_ca
 
+pytestmark = pytest.mark.extended
+
 CANARY = "canaryQ7xR2mZ9kLp4vT8wB3n"
 #: A substring of the secret of this length counts as a leak.
 LEAK_LENGTH = 10

@@ -35,6 +35,8 @@ from protokube.volumes.steps import Refuse, Rest, Wait
 from tests.fakes.host import FakeHost
 from tests.protokube.volumes.views import MARKER, NOW, PUBLICATION, WANTED
 
+pytestmark = pytest.mark.extended
+
 RECORDS = (HostRecord(hostname="api.internal", addresses=("127.0.0.1",)),)
 
 

@@ -33,6 +33,8 @@ from tests.fakes.host import FakeHost
 from tests.support.clouds import CLOUDS
 from tests.support.ec2 import CREDENTIALS, Ec2Region, ec2_region
 
+pytestmark = pytest.mark.extended
+
 INSTANCES = ("i-0", "i-1", "i-2", "i-3")
 TIMEOUT = timedelta(minutes=2)
 PATH = peers_file_path("main")

@@ -11,6 +11,8 @@ from tests.simulator.cluster import make_running_cluster
 from tests.simulator.kept_objects import BACKUP, LATEST, PARTIAL, STORE, TRASH, KeepLimit
 from tests.simulator.scenario import LEADER, ScenarioEvent, apply_event, describe_problems
 
+pytestmark = pytest.mark.extended
+
 
 class Restore:
     """A simulated cluster with Kubernetes' controllers, and its first restore."""

@@ -7,6 +7,8 @@ import pytest
 from tests.simulator.cluster import SimulatedCluster, make_running_cluster
 from tests.simulator.scenario import ScenarioEvent, apply_event
 
+pytestmark = pytest.mark.extended
+
 
 @pytest.fixture
 def world() -> SimulatedCluster:

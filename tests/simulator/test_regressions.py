@@ -13,6 +13,8 @@ from tests.simulator.cluster import make_running_cluster
 from tests.simulator.machines import EtcdGeneration, MachineDisk, MemberEntry, make_etcd_node
 from tests.simulator.scenario import LEADER, FaultScenario, ScenarioEvent, apply_event, describe_problems, run_scenario
 
+pytestmark = pytest.mark.extended
+
 REGRESSION_SCENARIOS = {
     "wiped founding member is not started again while the member list is unknown": FaultScenario(
         seed=3754,

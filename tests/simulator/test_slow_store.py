@@ -13,7 +13,7 @@ from tests.simulator.cluster import SimulatedCluster, make_empty_cluster, make_r
 from tests.simulator.election_scenarios import continue_script, list_leaders, run_script
 from tests.simulator.operators import run_operator_command
 
-pytestmark = pytest.mark.parametrize("delay", [2.5, 5.0, 10.0])
+pytestmark = [pytest.mark.extended, pytest.mark.parametrize("delay", [2.5, 5.0, 10.0])]
 
 STORES = ("", "unconditional")
 
@@ -94,7 +94,6 @@ def test_new_manager_takes_over_from_released_leader_if_store_becomes_slow(delay
     assert require_stable_leader(world) == "etcd-c"
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("machines", ["a", "abc"])
 def test_restore_completes_on_a_slow_store(delay: float, machines: str) -> None:
     world = make_running_cluster(machines)

@@ -34,7 +34,7 @@ from tests.support.write_load import find_missing_writes, run_write_load
 from tests.support.wrong_clock import clock_library, start_with_clock
 
 MINUTES = float(os.environ.get("SOAK_MINUTES", "2"))
-pytestmark = [pytest.mark.etcd, pytest.mark.soak, pytest.mark.timeout(60 * MINUTES + 600)]
+pytestmark = [pytest.mark.etcd, pytest.mark.slow, pytest.mark.timeout(60 * MINUTES + 600)]
 #: The recovery deadline. It allows for a dead leader's lock to expire, a learner to catch up, and a loaded machine.
 HEALED_WITHIN = 180.0
 #: The delay between faults, so that the test also covers a cluster at rest.

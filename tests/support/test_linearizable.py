@@ -9,6 +9,8 @@ import pytest
 
 from tests.support.linearizable import Operation, is_linearizable
 
+pytestmark = pytest.mark.extended
+
 
 def write(value: int, began: float, ended: float = math.inf) -> Operation:
     return Operation(kind="write", value=value, began=began, ended=ended)

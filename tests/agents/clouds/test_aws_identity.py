@@ -26,6 +26,8 @@ from tests.fakes.aws_login import FUTURE, PAST, START_URL, AwsLogin, create_tls_
 from tests.support.ec2 import share_service_descriptions
 from tests.support.http import FakeResponse, HttpServer, http_server
 
+pytestmark = pytest.mark.extended
+
 CONFIG = ".aws/config"
 CREDENTIALS = ".aws/credentials"
 ROLE = "arn:aws:iam::111122223333:role"
@@ -390,7 +392,6 @@ def test_region_and_endpoint_come_from_the_profile(set_up: SetUp) -> None:
     assert (settings.node_region, settings.endpoint) == ("cn-north-1", "https://s3.example.com")
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize(("home", "files"), [((), TWO_PROFILES), (("HOME",), {CONFIG: "not\nvalid [\n"})])
 def test_node_uses_its_role_without_botocore_despite_stray_files(
     set_up: SetUp, aws: AwsLogin, home: tuple[str, ...], files: Mapping[str, str]

@@ -17,6 +17,8 @@ from agents.clouds.volume import AttachmentState, CloudVolume, VolumeQuery
 from agents.errors import AccessError, ConflictError, SpecError, TransientError
 from tests.support.ec2 import CREDENTIALS, ZONE, Ec2Region, ec2_region
 
+pytestmark = pytest.mark.extended
+
 TIMEOUT = timedelta(minutes=2)
 
 

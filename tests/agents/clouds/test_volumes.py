@@ -18,6 +18,8 @@ from agents.errors import AccessError, ConflictError, DeadlineError, TransientEr
 from tests.support.closed_port import closed_port_url
 from tests.support.clouds import CLOUDS, Cloud
 
+pytestmark = pytest.mark.extended
+
 TIMEOUT = timedelta(minutes=2)
 
 

@@ -26,6 +26,8 @@ from agents.errors import InvariantError, SpecError
 from agents.secret import Secret
 from tests.support.state_stores import load_real_store
 
+pytestmark = pytest.mark.extended
+
 #: Unquoted scalars and the values that sigs.k8s.io/yaml parses them to.
 SCALARS: dict[str, object] = {
     "12:30:45": "12:30:45",

@@ -10,6 +10,8 @@ from agents.host.disk_data import find_data, find_first_data_sector
 from agents.host.local import LocalHost
 from tests.support.disks import atari_lookalike, noise, write
 
+pytestmark = pytest.mark.extended
+
 MIB = 1 << 20
 SIZE = 12 * MIB
 HEADER = b"a header".ljust(512, b"\0")
@@ -21,7 +23,6 @@ def write_image(directory: Path, content: bytes) -> str:
     return str(path)
 
 
-@pytest.mark.extended
 def test_disk_of_random_bytes_is_not_treated_as_containing_data() -> None:
     assert [seed for seed in range(200) if find_first_data_sector(noise(seed, 1 << 17)) is not None] == []
     assert find_first_data_sector(atari_lookalike()) is None

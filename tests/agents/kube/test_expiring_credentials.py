@@ -35,6 +35,8 @@ from tests.fakes.workstation import (
 )
 from tests.support.http import FakeResponse, Request, http_server
 
+pytestmark = pytest.mark.extended
+
 RENEWED = issue("renewed", CA)
 EXPIRED = issue("admin", CA, hours=-1)
 

@@ -42,6 +42,8 @@ from tests.fakes.workstation import (
 )
 from tests.support.kube_api_server import require_program
 
+pytestmark = pytest.mark.extended
+
 V1, V1BETA1 = (f"client.authentication.k8s.io/{version}" for version in ("v1", "v1beta1"))
 CA_DATA = "certificate-authority-data"
 INTERMEDIATE = issue("intermediate", CA, is_ca=True)

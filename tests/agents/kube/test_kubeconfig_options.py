@@ -16,6 +16,8 @@ from agents.kube.access import KubeAccess, read_kubeconfig_access, read_merged_a
 from agents.kube.credential_plugin import run_credential_plugin
 from agents.kube.options import get_context_cluster, open_cluster_api
 
+pytestmark = pytest.mark.extended
+
 
 def write_kubeconfig(path: Path, name: str, **user: object) -> str:
     document = {

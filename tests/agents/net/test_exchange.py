@@ -17,6 +17,8 @@ from agents.pki.issue import CertificateRequest, CertificateUsage, create_self_s
 from agents.pki.keypair import Keypair, generate_ec_key
 from tests.support.http import FakeResponse, http_server
 
+pytestmark = pytest.mark.extended
+
 MINUTE = timedelta(minutes=1)
 #: "user:p@ss" in base64.
 PROXY_AUTHORIZATION = "Basic dXNlcjpwQHNz"

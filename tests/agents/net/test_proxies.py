@@ -13,6 +13,8 @@ from agents.net.proxies import ProxySettings
 from agents.stores.url import open_store
 from tests.support.http import FakeResponse, Request, http_server
 
+pytestmark = pytest.mark.extended
+
 PROXY = "http://proxy:3128"
 
 

@@ -15,6 +15,8 @@ from agents.net.requests_session import create_session
 from tests.fakes.login_servers import ApiHandler, serve
 from tests.fakes.workstation import CA, OTHER_CA, build_server_context
 
+pytestmark = pytest.mark.extended
+
 TIMEOUT = timedelta(minutes=1)
 
 

@@ -23,6 +23,8 @@ from agents.pki.keypair import (
 from agents.pki.reading import read_certificate_facts
 from agents.secret import Secret
 
+pytestmark = pytest.mark.extended
+
 
 @pytest.mark.parametrize("number", ["d", "dmp1", "dmq1", "iqmp"])
 def test_rsa_key_with_corrupt_parameter_is_rejected_and_matches_no_certificate(number: str) -> None:

@@ -15,6 +15,8 @@ import pytest
 from agents.service.metrics import EndpointResponse, Metrics, MetricsServer, is_loopback_address
 from tests.machines.harness.shell import eventually
 
+pytestmark = pytest.mark.extended
+
 
 def _get(port: int, path: str, *, host: str = "127.0.0.1") -> tuple[int, str]:
     try:

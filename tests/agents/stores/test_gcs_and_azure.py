@@ -23,6 +23,8 @@ from tests.support.azure_blob import AzureServer, azure_server
 from tests.support.gcs import GcsServer, gcs_server
 from tests.support.http import FakeResponse, HttpServer, http_server
 
+pytestmark = pytest.mark.extended
+
 
 def test_gcs_conditional_writes_send_generation_match_header() -> None:
     with gcs_server() as server:

@@ -22,6 +22,8 @@ from agents.stores import local, spare_file
 from agents.stores.local import LocalStore
 from tests.support.small_disk import on_small_disk
 
+pytestmark = pytest.mark.extended
+
 ROOT = Path(__file__).resolve().parents[3]
 _GENERATOR = Path("/usr/lib/systemd/system-generators/systemd-fstab-generator")
 

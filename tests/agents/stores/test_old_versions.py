@@ -21,6 +21,8 @@ from tests.agents.stores.s3_buckets import enable_versioning, error_document, li
 from tests.support.http import FakeResponse, Request, http_server
 from tests.support.s3 import s3_server
 
+pytestmark = pytest.mark.extended
+
 
 def wait_for_pruner() -> None:
     for thread in threading.enumerate():

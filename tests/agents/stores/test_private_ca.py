@@ -25,6 +25,8 @@ from agents.stores.protocol import Store
 from agents.stores.url import open_store
 from tests.support.http import FakeResponse, HttpServer, Request, http_server
 
+pytestmark = pytest.mark.extended
+
 NEVER = datetime(2999, 1, 1, tzinfo=UTC)
 CATALOG = '{"token": {"catalog": [{"type": "object-store", "endpoints": [{"interface": "public", "url": "%s"}]}]}}'
 
@@ -178,7 +180,6 @@ def create_self_signed_server(certificate: Path, *options: str) -> ssl.SSLContex
     return tls
 
 
-@pytest.mark.extended
 def test_preflight_fails_with_working_fix_if_s3_serves_ca_certificate(
     authority: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

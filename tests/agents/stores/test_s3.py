@@ -22,6 +22,8 @@ from tests.support.closed_port import closed_port_url
 from tests.support.http import FakeResponse, HttpServer, Request, http_server
 from tests.support.s3 import s3_server
 
+pytestmark = pytest.mark.extended
+
 OBJECT_RESPONSE = FakeResponse(body=b"1", headers={"ETag": '"1"', "Last-Modified": "Thu, 01 Jan 2026 00:00:00 GMT"})
 ROOT = Path(__file__).resolve().parents[3]
 

@@ -17,6 +17,8 @@ from botocore.credentials import Credentials
 from agents.stores.s3_signature import S3Keys, build_signed_headers
 from tests.support.http import FakeResponse, Request, http_server
 
+pytestmark = pytest.mark.extended
+
 SERVICES = (
     "https://s3.dualstack.eu-west-1.amazonaws.com",
     "https://Store.Example.com:443",

@@ -21,6 +21,8 @@ from tests.machines.harness.shell import eventually
 from tests.support.http import FakeResponse, Request, http_server
 from tests.support.swift import SwiftServer, swift_server
 
+pytestmark = pytest.mark.extended
+
 PASSWORD = {"OS_AUTH_URL": "https://k:5000", "OS_USERNAME": "u", "OS_PASSWORD": "hunter2", "OS_PROJECT_NAME": "p"}
 
 

@@ -19,6 +19,8 @@ from etcdmanager.config.spec import ClusterSpec
 from etcdmanager.stored.control.store import ControlStore
 from tests.support.snapshot import SampleBackups, sample_backups, snapshot
 
+pytestmark = pytest.mark.extended
+
 KEYS = 5
 SNAPSHOT_BYTES = gzip.decompress(snapshot(KEYS))
 FORMATS: dict[str, bytes] = {

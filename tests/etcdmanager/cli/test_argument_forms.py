@@ -15,6 +15,8 @@ from etcdmanager.config.spec import ClusterSpec
 from etcdmanager.stored.control.store import ControlStore
 from tests.support.snapshot import SampleBackups, sample_backups
 
+pytestmark = pytest.mark.extended
+
 Run = Callable[..., tuple[int, str, str]]
 
 

@@ -7,9 +7,13 @@ import subprocess
 import sys
 import tarfile
 
+import pytest
+
 from agents.stores.local import LocalStore
 from etcdmanager.stored.control.store import ControlStore
 from tests.support.snapshot import sample_backups
+
+pytestmark = pytest.mark.extended
 
 
 def run_with_closed_pipe(*arguments):

@@ -28,6 +28,8 @@ from tests.fakes.store_faults import Fault, FaultyStore
 from tests.support.leader_status import THREE_MEMBERS, make_leader_status
 from tests.support.snapshot import SampleBackups, sample_backups
 
+pytestmark = pytest.mark.extended
+
 SPEC = ClusterSpec(member_count=3, etcd_version="3.5.16")
 CLUSTER = "prod.example.com"
 STORE = f"{CLUSTER}/backups/etcd/main"
@@ -697,7 +699,6 @@ def test_get_command_suggests_prefix_flag_if_missing_key_is_prefix_of_other_keys
     assert "hint" not in run("get", "latest", "absent")[2]
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize(
     ("leads", "says"),
     [(True, "the leader etcd-a is still working on it"), (False, "no manager is the leader")],

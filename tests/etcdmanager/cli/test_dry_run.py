@@ -26,6 +26,8 @@ from tests.support.leader_status import (
 from tests.support.recorded_cluster import wait_until
 from tests.support.snapshot import sample_backups
 
+pytestmark = pytest.mark.extended
+
 CONSENT = f"--yes --cluster {CLUSTER}"
 #: Without --dry-run, these commands write a request and then wait for a leader, which this store lacks.
 REQUEST = f"{CONSENT} --timeout 1ms"
@@ -102,7 +104,6 @@ def test_dry_run_of_move_leader_is_refused_without_quorum(store: LocalStore) -> 
     assert run_command_line(["move-leader", "etcd-b", "--dry-run", "--backup-store", store.url]) == ExitCode.REFUSED
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("command", ["defrag", "move-leader"])
 def test_terminated_command_cancels_its_request(command: str, store: LocalStore) -> None:
     words = [sys.executable, "-m", "etcdmanager.cli", command, *CONSENT.split(), "--backup-store", store.url]

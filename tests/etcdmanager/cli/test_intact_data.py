@@ -18,6 +18,8 @@ from etcdmanager.stored.backups.restoring.scratch_etcd import _explain_failed_st
 from tests.support.node_directory import ROOT
 from tests.support.snapshot import sample_backups
 
+pytestmark = pytest.mark.extended
+
 
 @pytest.mark.parametrize(("output", "parse"), [("json", json.loads), ("yaml", yaml.safe_load)])
 @pytest.mark.parametrize("selection", [["key1"], ["key", "--prefix"]])

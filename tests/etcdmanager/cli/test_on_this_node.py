@@ -28,6 +28,8 @@ from etcdmanager.stored.control.store import ControlStore
 from tests.support.closed_port import closed_port_url
 from tests.support.snapshot import sample_backups
 
+pytestmark = pytest.mark.extended
+
 EMPTY_BUCKET_LISTING = b'<?xml version="1.0"?><ListBucketResult xmlns="http://s3.amazonaws.com/doc/2006-03-01/"><IsTruncated>false</IsTruncated></ListBucketResult>'
 
 

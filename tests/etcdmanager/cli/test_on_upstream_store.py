@@ -35,6 +35,8 @@ from tests.support.leader_status import CLUSTER, THREE_MEMBERS, make_leader_stat
 from tests.support.snapshot import manifest, snapshot
 from tests.support.upstream_store import write_upstream_store
 
+pytestmark = pytest.mark.extended
+
 Run = Callable[[str], tuple[int, str]]
 CONFIRM = f"--yes --cluster {CLUSTER}"
 SPEC = ClusterSpec(member_count=3, etcd_version="3.5.16")
@@ -398,7 +400,6 @@ def test_both_outcomes_are_stated_until_a_migrated_manager_has_led(store: LocalS
     assert "pstream etcd-manager" not in run("restore-backup latest")[1]
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize(
     ("progress", "code", "queued"),
     [("none", ExitCode.TIMEOUT, 0), ("created", ExitCode.TIMEOUT, 1), ("restored", ExitCode.OK, 0)],
@@ -471,7 +472,6 @@ def test_plan_mentions_rollbacks_only_if_the_lock_is_free_and_upstream_once_ran(
     assert "the restore was canceled" in output
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize(("members", "seconds_before_deletion"), [(5, 0), (3, 2.5)])
 def test_outcome_is_unknown_if_another_program_rewrote_the_spec(
     store: LocalStore, run: Run, members: int, seconds_before_deletion: float

@@ -40,6 +40,8 @@ from tests.etcdmanager.cli.slow_terminal import CLUSTER, SlowTerminal
 from tests.fakes.leader import run_fake_leader
 from tests.support.snapshot import SampleBackups, sample_backups
 
+pytestmark = pytest.mark.extended
+
 STORE = f"{CLUSTER}/backups/etcd/main"
 YES = ("--yes", "--cluster", CLUSTER)
 EARLIER = datetime(2026, 1, 5, tzinfo=UTC)

@@ -12,6 +12,8 @@ import pytest
 from etcdmanager.cli import run_command_line
 from tests.support.versioned_buckets import KINDS, S3Bucket, VersionedBucket, versioned_bucket
 
+pytestmark = pytest.mark.extended
+
 NAME = "demo.example.com"
 MAIN = "backups/etcd/main"
 CA = "pki/private/kubernetes-ca/keyset.yaml"

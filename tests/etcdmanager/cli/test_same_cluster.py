@@ -21,6 +21,8 @@ from etcdmanager.operations.target.target import Target
 from etcdmanager.stored.control.store import ControlStore
 from tests.support.snapshot import sample_backups
 
+pytestmark = pytest.mark.extended
+
 PROD = "prod.k8s.local"
 STAGING = "staging.k8s.local"
 

@@ -20,6 +20,8 @@ from etcdmanager.daemon.status import liveness
 from etcdmanager.stored.control.store import ControlStore
 from tests.etcdmanager.cli.status_documents import HEALTHY_MEMBERS, build_status_document, make_member_row
 
+pytestmark = pytest.mark.extended
+
 
 class ReportingCluster:
     """A store that holds the report of a healthy cluster. Waiting for a lock renewal takes no real time."""

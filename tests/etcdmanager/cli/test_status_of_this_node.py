@@ -18,6 +18,8 @@ from etcdmanager.config.spec import ClusterSpec, lookup_kops_etcd_cluster
 from etcdmanager.stored.control.store import ControlStore
 from tests.support.leader_status import THREE_MEMBERS, VERSION, make_leader_status
 
+pytestmark = pytest.mark.extended
+
 CLUSTER = "prod.example.com"
 ALL_ETCD_CLUSTERS = ("main", "events", "cilium", "leases")
 

@@ -28,6 +28,8 @@ from tests.support.leader_status import (
 )
 from tests.support.snapshot import sample_backups
 
+pytestmark = pytest.mark.extended
+
 Run = Callable[..., tuple[int, str, str]]
 CONSENT = ("--yes", "--cluster", CLUSTER)
 ORIGINAL_SPEC = ClusterSpec(member_count=3, etcd_version=VERSION)

@@ -24,6 +24,8 @@ from tests.support.command_lines import get_subcommand_parser
 from tests.support.leader_status import THREE_MEMBERS, VERSION, make_leader_status
 from tests.support.snapshot import manifest, sample_backups, snapshot
 
+pytestmark = pytest.mark.extended
+
 CLUSTER_SELECTION_OPTIONS = {"--state", "--name", "--backup-store", "--config", "--key-file"}
 KOPS_TERMS = re.compile(r"kops|nodeup|protokube|etcdClusters|/var/log/etcd")
 PACKAGE = Path(__file__).parents[3] / "etcdmanager"

@@ -10,6 +10,8 @@ import pytest
 
 from etcdmanager.stored.backups.stalls import _read_cpu_seconds
 
+pytestmark = pytest.mark.extended
+
 #: Commands import most modules only when they run, so all modules are imported.
 IMPORT_ALL = """
 from tests.support.without_linux import remove_linux_calls

@@ -43,6 +43,8 @@ from etcdmanager.stored.deltas.store import DeltaStore
 from tests.fakes.leader import make_upstream_meta
 from tests.support.snapshot import manifest, snapshot
 
+pytestmark = pytest.mark.extended
+
 SECOND = timedelta(seconds=1)
 CONTENT = snapshot(1)
 MANIFEST = manifest(CONTENT)

@@ -42,6 +42,8 @@ from tests.fakes.store_faults import Fault, FaultPlan, FaultyStore
 from tests.support.members import write_cas
 from tests.support.snapshot import sample_backups
 
+pytestmark = pytest.mark.extended
+
 SPEC = ClusterSpec(member_count=3, etcd_version="3.5.16")
 Run = Callable[..., tuple[int, str, str]]
 
@@ -329,7 +331,6 @@ def test_finding_for_unreachable_store_uses_hint_of_the_store_error(tmp_path: Pa
     ]
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("stalled", ["list", "read", "write"])
 def test_doctor_blames_stalled_store_within_time_limit(store: LocalStore, stalled: str) -> None:
     write_leader_status(store)

@@ -16,6 +16,8 @@ from tests.fakes.store_faults import Fault, FaultyStore
 from tests.fakes.unconditional_store import UnconditionalStore
 from tests.support.http import FakeResponse, http_server
 
+pytestmark = pytest.mark.extended
+
 
 def test_store_check_passes_and_leaves_no_objects(tmp_path: object) -> None:
     for store in (MemoryStore(), open_store(f"file://{tmp_path}", environment={})):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from hypothesis import HealthCheck, given, settings
 
 from etcdmanager.daemon.leader import actions as a
@@ -26,6 +27,8 @@ from etcdmanager.daemon.leader.state.view import (
 from etcdmanager.etcd.quorum import quorum_size
 from tests.etcdmanager.leader.views import keeping_views, reverse_unordered_fields, troubles, views
 from tests.support.examples import examples
+
+pytestmark = pytest.mark.extended
 
 many = settings(max_examples=examples(150), deadline=None, suppress_health_check=[HealthCheck.too_slow])
 

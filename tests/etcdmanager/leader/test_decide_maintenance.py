@@ -6,6 +6,7 @@ from dataclasses import replace
 from datetime import datetime, timedelta
 from typing import TypeVar
 
+import pytest
 from hypothesis import HealthCheck, event, given, settings
 from hypothesis import strategies as st
 
@@ -36,6 +37,8 @@ from etcdmanager.etcd.responses import Member
 from etcdmanager.peering.messages import LiveStatus
 from tests.simulator.world import START
 from tests.support.examples import examples
+
+pytestmark = pytest.mark.extended
 
 Value = TypeVar("Value")
 

@@ -16,6 +16,8 @@ from tests.etcdmanager.leader.failing_actions import fail_actions
 from tests.etcdmanager.leader.observations import SERVING
 from tests.simulator.world import ClusterModel, PeerModel, fresh_world, queue_restore, running_world
 
+pytestmark = pytest.mark.extended
+
 
 def run_restore_until(world: ClusterModel, until: str) -> ClusterView:
     """Queue a restore, run it until the rule `until` has fired, and return the cluster view."""

@@ -29,6 +29,8 @@ from tests.fakes.isolated_leader import make_isolated_dependencies
 from tests.simulator.world import PeerModel, running_world
 from tests.support.examples import examples
 
+pytestmark = pytest.mark.extended
+
 NOW = datetime(2026, 1, 1, tzinfo=UTC)
 SECOND = timedelta(seconds=1)
 HOUR = timedelta(hours=1)

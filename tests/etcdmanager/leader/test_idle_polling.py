@@ -21,6 +21,8 @@ from tests.simulator.cluster import make_running_cluster
 from tests.simulator.scenario import ScenarioEvent, apply_event
 from tests.simulator.simulated_store import SimulatedBucket, SimulatedStore
 
+pytestmark = pytest.mark.extended
+
 
 class CountingStore(SimulatedStore):
     """A simulated store that counts reads and listings, and bypasses the simulator's caches."""
@@ -86,7 +88,6 @@ def test_idle_leader_stays_within_request_budget_between_backups() -> None:
     assert 10 <= cluster.counts["list control/"] <= 12
 
 
-@pytest.mark.extended
 def test_leader_lists_backups_only_around_a_backup_and_for_hourly_retention() -> None:
     cluster = IdleCluster()
     before = cluster.world.backups_taken

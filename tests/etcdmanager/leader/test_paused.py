@@ -16,6 +16,8 @@ from etcdmanager.stored.control.restore_command import RestoreCommand
 from tests.etcdmanager.leader.views import BACKUPS, views
 from tests.simulator.world import START, queue_restore, running_world
 
+pytestmark = pytest.mark.extended
+
 PAUSE = LeaderPause(until=START + timedelta(hours=1), by="root@cp-a", since=START, reason="INC-1")
 #: Actions that start a new operation. They are listed here so that none is ever added to the allow-list for pauses.
 STARTING_ACTIONS = (

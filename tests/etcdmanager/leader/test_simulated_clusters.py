@@ -16,6 +16,8 @@ from etcdmanager.stored.control.member_requests import MemberOperation, MemberRe
 from etcdmanager.stored.control.restore_command import BackupPosition
 from tests.simulator.world import ClusterModel, PeerModel, fresh_world, queue_restore, running_world
 
+pytestmark = pytest.mark.extended
+
 
 @pytest.mark.parametrize("count", [1, 2, 3, 5])
 def test_empty_peers_form_one_serving_cluster(count: int) -> None:
@@ -166,7 +168,6 @@ def test_founding_member_that_dies_during_cluster_creation_is_replaced() -> None
     assert world.formed == [token]
 
 
-@pytest.mark.extended
 def test_backup_interval_is_unaffected_by_leader_changes() -> None:
     world = running_world()
     started = world.now
@@ -177,7 +178,6 @@ def test_backup_interval_is_unaffected_by_leader_changes() -> None:
     assert len(taken) == 4
 
 
-@pytest.mark.extended
 def test_backup_with_future_timestamp_does_not_stop_scheduled_backups() -> None:
     world = running_world()
     world.skew = timedelta(days=3650)
@@ -193,7 +193,6 @@ def test_backup_with_future_timestamp_does_not_stop_scheduled_backups() -> None:
     assert "backup-from-the-future" in {r.code for r in notices}
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("skew", [timedelta(days=365), timedelta(days=-365)])
 def test_backup_interval_is_unaffected_by_member_clock_skew(skew: timedelta) -> None:
     world = running_world()
@@ -885,7 +884,6 @@ def _with_peer_url(peer: ObservedPeer, url: str) -> ObservedPeer:
     return replace(peer, node=replace(peer.node, peer_urls=(url,)))
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("cut", range(3))
 def test_next_leader_finishes_member_replacement_interrupted_at_any_step(cut: int) -> None:
     for dying_round in range(12):

@@ -11,6 +11,8 @@ from etcdmanager.daemon.leader.decide import LeaderDecision, decide_next_action
 from etcdmanager.daemon.leader.rules.versions_gates import MAX_VERIFIED_BACKUP_AGE
 from tests.simulator.world import ClusterModel, fresh_world
 
+pytestmark = pytest.mark.extended
+
 
 def make_running_world(version: str, *binaries: str, count: int = 3) -> ClusterModel:
     """Return a settled cluster that runs `version` and also has the given binaries installed."""

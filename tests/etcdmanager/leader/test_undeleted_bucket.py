@@ -46,6 +46,8 @@ from tests.fakes.leader import make_upstream_meta
 from tests.support.s3 import S3Server, s3_server
 from tests.support.snapshot import manifest, snapshot
 
+pytestmark = pytest.mark.extended
+
 SPEC = ClusterSpec(member_count=1, etcd_version="3.5.16")
 SNAPSHOT = snapshot(3)
 META = "_etcd_backup.meta"
@@ -199,7 +201,6 @@ def cluster() -> Iterator[Cluster]:
         yield Cluster(server)
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("seed", range(2))
 def test_hiding_and_unhiding_random_objects_loses_no_backup_and_repeats_no_command(seed: int, cluster: Cluster) -> None:
     chance = random.Random(seed)
@@ -253,7 +254,6 @@ def test_backup_with_hidden_metadata_is_left_alone_while_interrupted_backup_is_d
     assert cluster.list_versions(interrupted) == set()
 
 
-@pytest.mark.extended
 def test_backup_with_hidden_pin_expires_a_week_late_and_keeps_its_versions(cluster: Cluster) -> None:
     hidden, unpinned = (cluster.add_backup(days_old=days, has_manifest=False) for days in (1001, 1000))
     newest = cluster.add_backup(days_old=0)

@@ -29,6 +29,8 @@ from etcdmanager.daemon.member.tls.certificates import (
 )
 from tests.support.members import write_cas
 
+pytestmark = pytest.mark.extended
+
 NODE = EtcdNode(
     name="etcd-a",
     peer_urls=("https://etcd-a.internal:2380",),

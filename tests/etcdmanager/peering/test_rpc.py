@@ -42,6 +42,8 @@ from tests.support.members import write_cas
 from tests.support.ports import free_ports
 from tests.support.proxy import tcp_proxy
 
+pytestmark = pytest.mark.extended
+
 SECOND = timedelta(seconds=1)
 #: Deadline for calls that should return immediately, with a margin for a busy machine.
 RPC_DEADLINE = timedelta(minutes=1)
@@ -328,7 +330,6 @@ def test_long_running_rpc_streams_progress_before_result(place: PeerNetwork) -> 
     asyncio.run(scenario())
 
 
-@pytest.mark.extended
 def test_backup_call_fails_before_its_deadline_if_peer_freezes(place: PeerNetwork) -> None:
     """The leader runs one backup at a time, so it cannot try another member until this call ends."""
 

@@ -25,6 +25,8 @@ from etcdmanager.stored.deltas.store import DeltaStore
 from etcdmanager.stored.replication.secondary_store import SecondaryStore
 from tests.support.snapshot import SampleBackups, sample_backups
 
+pytestmark = pytest.mark.extended
+
 CHAIN = DeltaChainId(cluster_id=1, started_at=datetime(2026, 1, 1, tzinfo=UTC))
 #: The day after the newest sample backup.
 LATER = datetime(2026, 1, 4, tzinfo=UTC)

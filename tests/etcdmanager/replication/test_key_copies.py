@@ -29,6 +29,8 @@ from examples.state_store.write import build_example_cluster, write_state_store
 from tests.support.managers import manager_group
 from tests.support.snapshot import sample_backups
 
+pytestmark = pytest.mark.extended
+
 NAME = "demo.example.com"
 NOW = datetime(2026, 1, 4, tzinfo=UTC)
 CA = "pki/private/kubernetes-ca/keyset.yaml"
@@ -142,7 +144,6 @@ def test_plan_names_a_secret_that_only_an_earlier_copy_has(site: Site) -> None:
     assert "secrets/admin was deleted after copy 1" in site.restore()[1]
 
 
-@pytest.mark.extended
 def test_keys_of_a_recreated_cluster_are_never_mixed_with_the_old_ones(site: Site) -> None:
     old = read_files(site.base)
     site.copy()

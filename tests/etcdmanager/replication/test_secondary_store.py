@@ -31,6 +31,8 @@ from tests.fakes.store_faults import Fault, FaultyStore
 from tests.support.s3 import s3_server
 from tests.support.snapshot import SampleBackups, sample_backups
 
+pytestmark = pytest.mark.extended
+
 #: The day after the newest sample backup.
 NOW = datetime(2026, 1, 4, tzinfo=UTC)
 KEEP = RetentionPolicy()

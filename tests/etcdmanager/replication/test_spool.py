@@ -32,6 +32,8 @@ from tests.fakes.clock import FakeClock
 from tests.fakes.store_faults import Fault, FaultyStore
 from tests.support.snapshot import SampleBackups, manifest, sample_backups, snapshot
 
+pytestmark = pytest.mark.extended
+
 NOW = datetime(2026, 1, 4, tzinfo=UTC)
 INTERVAL = timedelta(minutes=15)
 MIB = 1 << 20

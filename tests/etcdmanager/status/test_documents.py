@@ -28,6 +28,8 @@ from etcdmanager.stored.control.store import ControlStore
 from tests.etcdmanager.status.views import VIEWS
 from tests.fakes.host import FakeHost
 
+pytestmark = pytest.mark.extended
+
 GOLDEN = Path(__file__).parent / "golden"
 NOON = datetime(2026, 11, 20, 12, 0, 0, 250_000, tzinfo=UTC)
 #: The age of the leader's report when a subcommand starts.

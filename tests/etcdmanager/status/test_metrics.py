@@ -25,6 +25,8 @@ from etcdmanager.stored.deltas.collect import DeltaCollectorStatus
 from tests.etcdmanager.status.observed_states import make_observed_state
 from tests.simulator.world import START, queue_restore, running_world
 
+pytestmark = pytest.mark.extended
+
 DOCS = Path(__file__).resolve().parents[3] / "docs/reference/metrics.md"
 SECOND = timedelta(seconds=1)
 CLAIM = RestoreClaim(command="c", backup="b", holder="a", epoch=1, token="t", members=("a",), claimed_at=START)

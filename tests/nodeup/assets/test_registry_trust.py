@@ -22,6 +22,8 @@ from tests.fakes.registry import ETCD, Registry
 from tests.support.http import http_server
 from tests.support.ports import free_port
 
+pytestmark = pytest.mark.extended
+
 PATH = "/usr/local/bin/etcd"
 
 

@@ -22,6 +22,8 @@ from tests.fakes.kops_controller import KopsController
 from tests.nodeup.bad_input.sandbox import CLUSTER, WORKER, NodeSandbox, open_sandbox
 from tests.support.http import FakeResponse, Request, http_server
 
+pytestmark = pytest.mark.extended
+
 NOW = datetime.now(UTC).replace(microsecond=0)
 
 
@@ -57,7 +59,6 @@ def simulate_upstream_control_plane(room: NodeSandbox) -> None:
     remove_nodeup_state(room)
 
 
-@pytest.mark.extended
 def test_migration_from_upstream_keeps_control_plane_certificates(room: NodeSandbox) -> None:
     simulate_upstream_control_plane(room)
     before = certificate_digests(room)

@@ -13,6 +13,8 @@ from nodeup.bootstrap.challenge import ChallengeServer, run_challenge_server
 from tests.fakes.callback import CallbackFailedError, call_back
 from tests.fakes.kops_controller import caller_certificate, cluster_ca
 
+pytestmark = pytest.mark.extended
+
 CLUSTER = "c.example.com"
 NAME = f"challenge-server.{CLUSTER}"
 

@@ -22,6 +22,8 @@ from tests.fakes.node_tokens import Inventory
 from tests.fakes.tpm_resource_manager import ResourceManager
 from tests.support.swtpm import SocketTpm, public_key, store_template, swtpm
 
+pytestmark = pytest.mark.extended
+
 NOW = datetime(2026, 5, 1, tzinfo=UTC)
 
 

@@ -17,6 +17,8 @@ from protokube.renewal.registration import NodeRegistration, is_issued_for_regis
 from tests.fakes.plan_context import plan_context
 from tests.nodeup.bootstrap.worker_node import Node, node
 
+pytestmark = pytest.mark.extended
+
 __all__ = ["node"]
 
 

@@ -19,6 +19,8 @@ from nodeup.spec.boot import CloudProvider
 from tests.fakes.kops_controller import Reply
 from tests.nodeup.bootstrap.worker_node import CONFIG, NAMES, Node, node
 
+pytestmark = pytest.mark.extended
+
 __all__ = ["node"]
 
 

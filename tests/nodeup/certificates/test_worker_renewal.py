@@ -27,6 +27,8 @@ from tests.fakes.renewal_cluster import RenewalCluster
 from tests.fakes.run_context import keypair
 from tests.nodeup.certificates.renewal_setup import CA, DAY, KEYS, NAMES, CallbackClock, RenewalSetup, scene
 
+pytestmark = pytest.mark.extended
+
 __all__ = ["scene"]
 
 

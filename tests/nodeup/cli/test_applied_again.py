@@ -12,6 +12,8 @@ import pytest
 
 from tests.support.node_directory import Node
 
+pytestmark = pytest.mark.extended
+
 CGROUPS = "30 1 0:28 / /run/cilium/cgroupv2 rw shared:9 - cgroup2 none rw\n"
 UNIT = "lib/systemd/system/run-cilium-cgroupv2.mount"
 

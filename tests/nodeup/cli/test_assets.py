@@ -17,6 +17,8 @@ from tests.fakes.clock import FakeClock
 from tests.nodeup.cli.assets_command import ROOT, run_assets_command
 from tests.support.http import FakeResponse, Request, http_server
 
+pytestmark = pytest.mark.extended
+
 
 def create_example_store(directory: Path, assets_base: str) -> Path:
     argv = [sys.executable, "examples/make_state_store.py", "--cluster", "demo.example.com", "--make-stand-ins"]

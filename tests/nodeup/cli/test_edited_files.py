@@ -5,7 +5,11 @@ from __future__ import annotations
 import json
 import shutil
 
+import pytest
+
 from tests.support.node_directory import Node
+
+pytestmark = pytest.mark.extended
 
 TOML = "etc/containerd/config.toml"
 

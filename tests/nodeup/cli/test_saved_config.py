@@ -15,6 +15,8 @@ from nodeup.bootstrap.state import CONFIG_COPY
 from nodeup.status.lock import hold_apply_lock
 from tests.support.node_directory import Node
 
+pytestmark = pytest.mark.extended
+
 
 @pytest.fixture
 def stored_config(store: Path, node: Node, tmp_path: Path) -> Path:

@@ -14,6 +14,8 @@ from nodeup.cluster.rollout.client._state_store import read_groups
 from tests.nodeup.cluster.base_url import CONFIG, GROUP, apply_base_url
 from tests.nodeup.cluster.preflight.stores import CLUSTER, NOW, edit, write_cluster
 
+pytestmark = pytest.mark.extended
+
 
 def read_warnings(cluster: Path, **environment: str) -> str:
     findings = Preflight(state=str(cluster.parent), environment=environment, now=NOW).check_cluster(CLUSTER).findings

@@ -38,6 +38,8 @@ from nodeup.doctor.view import (
 )
 from tests.support.examples import examples
 
+pytestmark = pytest.mark.extended
+
 NOW = datetime(2026, 11, 20, 12, tzinfo=UTC)
 HEALTHY = NodeView(now=NOW)
 TEXT = st.text(max_size=12) | st.sampled_from(

@@ -26,6 +26,8 @@ from tests.fakes.plan_context import plan_context
 from tests.fakes.run_context import run_context
 from tests.support.simulated_machine import STATE, UNITS, Machine, PowerCutError, make_file_resource
 
+pytestmark = pytest.mark.extended
+
 FLAGS = "/etc/sysconfig/kubelet"
 TOML = "/etc/containerd/config.toml"
 KUBECONFIG = "/var/lib/kubelet/kubeconfig"

@@ -21,6 +21,8 @@ from tests.fakes.systemd import FakeUnit
 from tests.support.examples import examples
 from tests.support.simulated_machine import UNITS, Machine, make_file_resource, make_unit_resource
 
+pytestmark = pytest.mark.extended
+
 
 @pytest.fixture
 def machine() -> Machine:

@@ -20,6 +20,8 @@ from tests.nodeup.engine.rollbacks import rollback
 from tests.support.examples import examples
 from tests.support.simulated_machine import UNITS, Machine, PowerCutError, make_file_resource, make_unit_resource
 
+pytestmark = pytest.mark.extended
+
 API_SERVER = b"""
 metadata: {name: kube-apiserver}
 spec: {containers: [{name: kube-apiserver, args: [--audit-policy-file=/etc/a, --oidc-ca-file=/etc/operators]}]}

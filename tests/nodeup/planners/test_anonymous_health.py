@@ -20,6 +20,8 @@ from tests.support.etcd_server import running_etcd
 from tests.support.kube_api_server import running_api_server_on
 from tests.support.ports import free_port
 
+pytestmark = pytest.mark.extended
+
 ASSET = "/etc/kubernetes/authn/asset"
 ISSUER = "https://issuer.example.com"
 OIDC = {"OIDCIssuerURL": ISSUER, "OIDCClientID": "client"}

@@ -22,6 +22,8 @@ from nodeup.resources.content import LiteralContent
 from nodeup.resources.file import File
 from tests.nodeup.planners.control_plane import control_plane, etcd_pod
 
+pytestmark = pytest.mark.extended
+
 PAUSE = "mirror.example.com/pause:3.10.1"
 PLACEHOLDER = "/etc/kubernetes/manifests/placeholder-etcd-main.manifest"
 RECORD = {"dns.alpha.kubernetes.io/internal": "main.etcd.internal.c.example.com"}

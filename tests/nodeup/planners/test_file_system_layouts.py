@@ -29,6 +29,8 @@ from tests.nodeup.planners.control_plane import control_plane, etcd_pod
 from tests.nodeup.planners.node_matrix import ASSETS, IPV4, iter_nodes
 from tests.support.file_system_layouts import LAYOUTS, Layout, Mount
 
+pytestmark = pytest.mark.extended
+
 ETCD_ARCHIVE = "etcd-v3.6.12-linux-amd64.tar.gz"
 
 
@@ -133,7 +135,6 @@ def iter_unit_commands(resources: Sequence[AnyResource]) -> Iterator[str]:
         yield from re.findall(r"^Exec\w+=[-+@!:]*(/\S+)", text, re.MULTILINE)
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("name", LAYOUTS)
 def test_plans_write_only_to_writable_directories(name: str) -> None:
     for resources in list_plans(name):

@@ -24,6 +24,8 @@ from protokube.spec import parse_config
 from tests.fakes.plan_context import by_id, plan_context
 from tests.nodeup.planners.control_plane import control_plane, etcd_pod
 
+pytestmark = pytest.mark.extended
+
 STORE = "s3://bucket/c.example.com/backups/etcd"
 STATIC = '--static-config={"etcdVersion":"3.6.12","nodes":[{"id":"c--main--0","ip":["node0"]}]}'
 

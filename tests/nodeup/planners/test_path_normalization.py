@@ -23,6 +23,8 @@ from tests.nodeup.planners.control_plane import control_plane
 from tests.nodeup.planners.node_matrix import ASSETS
 from tests.support.simulated_machine import Machine, make_file_resource
 
+pytestmark = pytest.mark.extended
+
 _ALIASES = {
     "/usr/lib/": "/lib/",
     "/usr/bin/": "/bin/",

@@ -22,6 +22,8 @@ from tests.fakes.run_context import run_context
 from tests.support.ports import free_port
 from tests.support.simulated_machine import make_file_resource
 
+pytestmark = pytest.mark.extended
+
 CERTIFICATE = "/etc/kubernetes/kops-controller/kops-controller.crt"
 STEP = ContainerRestarts(
     readers=(ReadOnceContainer(pod="kops-controller", container="kops-controller", files=(CERTIFICATE,)),)
@@ -207,7 +209,6 @@ def test_api_server_restarts_first_and_pods_that_need_it_last(host: RootedHost, 
     assert runtime.told[1::2] == [f"remove {name}" for name in pods]
 
 
-@pytest.mark.extended
 def test_api_server_that_has_closed_its_port_is_killed(host: RootedHost) -> None:
     listener = socket.create_server(("127.0.0.1", 0))
     killed = threading.Event()

@@ -19,6 +19,8 @@ from tests.fakes.discovery_service import discovery_service
 from tests.fakes.host import FakeHost
 from tests.fakes.run_context import run_context
 
+pytestmark = pytest.mark.extended
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TlsMaterial:

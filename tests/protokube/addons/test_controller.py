@@ -21,6 +21,8 @@ from tests.fakes.host import FakeHost
 from tests.fakes.kube_api import KubeCluster
 from tests.support.http import FakeResponse, http_server
 
+pytestmark = pytest.mark.extended
+
 SYSTEM = "/api/v1/namespaces/kube-system"
 DNS = "/apis/apps/v1/namespaces/kube-system/deployments/dns"
 LABELS = {"node-role.kubernetes.io/control-plane": ""}

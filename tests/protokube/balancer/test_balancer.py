@@ -36,7 +36,7 @@ from tests.support.ports import free_port
 
 TIMEOUT_SECONDS = 60.0
 #: Python leaks a socket whose connection is reset before the TLS handshake, and these tests reset clients on purpose.
-pytestmark = pytest.mark.filterwarnings("ignore:unclosed <ssl.SSLSocket:ResourceWarning")
+pytestmark = [pytest.mark.extended, pytest.mark.filterwarnings("ignore:unclosed <ssl.SSLSocket:ResourceWarning")]
 
 
 @pytest.fixture

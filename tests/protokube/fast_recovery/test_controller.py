@@ -22,6 +22,8 @@ from tests.fakes.host import FakeHost
 from tests.fakes.kube_api import KubeCluster
 from tests.fakes.renewal_cluster import kubeconfig
 
+pytestmark = pytest.mark.extended
+
 SECOND = timedelta(seconds=1)
 REVIVE = (DEFAULT_NODEUP_PATH, "revive")
 SCHEDULER = f"{LEASES_PATH}/kube-scheduler"
@@ -100,7 +102,6 @@ def test_no_component_is_restarted_if_api_server_was_always_available(scene: Rec
     assert scene.revive_count == 0
 
 
-@pytest.mark.extended
 def test_polling_slows_down_during_long_api_server_outage(scene: RecoveryTestbed) -> None:
     scene.cluster.has_roles = False
     assert scene.controller.reconcile() == FAST_POLL_INTERVAL

@@ -23,6 +23,8 @@ from tests.fakes.host import FakeHost
 from tests.protokube.volumes.views import NOW, STORE_HAS_NO_DATA
 from tests.support.ec2 import CREDENTIALS, Ec2Region, ec2_region
 
+pytestmark = pytest.mark.extended
+
 HOURS = timedelta(hours=2)
 SOON = timedelta(minutes=3)
 

@@ -24,6 +24,8 @@ from tests.fakes.host import FakeHost
 from tests.protokube.volumes.views import FREE, NOW, OF_CLOUD, make_attached, make_cloud_response
 from tests.support.clouds import CLOUDS, Cloud
 
+pytestmark = pytest.mark.extended
+
 MINUTE = timedelta(minutes=1)
 
 
@@ -56,7 +58,6 @@ def cloud(request: pytest.FixtureRequest) -> Iterator[Cloud]:
         yield made
 
 
-@pytest.mark.extended
 def test_node_gets_its_own_volume_if_that_is_created_late(cloud: Cloud, tmp_path: Path) -> None:
     cloud.volume("a")
     node = BootedNode(cloud, "control-plane-b", tmp_path)

@@ -4,8 +4,12 @@ from __future__ import annotations
 
 import itertools
 
+import pytest
+
 from etcdmanager.stored.backups._facts.kinds import Kind
 from tests.etcdmanager.backups.facts.documents import apply_to_values, encode_document
+
+pytestmark = pytest.mark.extended
 
 TERMINATING = {"deletionTimestamp": "2026-01-01T00:00:00Z"}
 

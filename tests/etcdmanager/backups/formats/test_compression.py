@@ -11,6 +11,8 @@ from hypothesis import strategies as st
 from agents.errors import VerificationError
 from etcdmanager.stored.backups.formats.compression import create_deflater, inflate
 
+pytestmark = pytest.mark.extended
+
 
 @pytest.fixture(params=["isal", "zlib"])
 def library(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Iterator[str]:
@@ -60,7 +62,6 @@ def test_inflate_rejects_truncated_gzip(library: Iterator[str], content: bytes, 
         list(inflate([packed[:-short]]))
 
 
-@pytest.mark.extended
 def test_inflate_limits_chunk_size_for_highly_compressed_input(library: Iterator[str]) -> None:
     packed = gzip.compress(bytes(200 << 20), 9)
 

@@ -36,6 +36,8 @@ from tests.support.http import FakeResponse, Request, http_server
 from tests.support.managers import manager_group
 from tests.support.s3 import S3Server, s3_server
 
+pytestmark = pytest.mark.extended
+
 REGION = "eu-west-1"
 
 
@@ -83,7 +85,6 @@ def generate_key() -> str:
     return base64.b64encode(os.urandom(32)).decode()
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("name", ["/kops/prod.example.com/keys", "top-level"])
 def test_encryption_keys_are_read_from_ssm_secure_string_parameter(parameter: SsmParameter, name: str) -> None:
     parameter.name, key = name, generate_key()

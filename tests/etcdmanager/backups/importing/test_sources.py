@@ -33,6 +33,8 @@ from tests.support import data_directories
 from tests.support.data_directories import add_backup_options, make_stopped_etcd_data_dir
 from tests.support.snapshot import snapshot
 
+pytestmark = pytest.mark.extended
+
 KEYS = 5
 SNAPSHOT_BYTES = gzip.decompress(snapshot(KEYS))
 OTHER_SNAPSHOT_BYTES = gzip.decompress(snapshot(KEYS + 1))

@@ -17,6 +17,8 @@ from etcdmanager.stored.deltas.segment import DeltaSegment, RevisionTime
 from etcdmanager.stored.deltas.store import DeltaStore
 from tests.support.snapshot import manifest, snapshot
 
+pytestmark = pytest.mark.extended
+
 NOW = datetime(2026, 8, 22, 12, 30, tzinfo=UTC)
 KEEP = RetentionPolicy(hourly=timedelta(days=7), daily=timedelta(days=90))
 

@@ -35,6 +35,8 @@ from tests.fakes.leader import make_upstream_meta
 from tests.fakes.store_faults import Fault, FaultyStore
 from tests.support.snapshot import manifest, snapshot
 
+pytestmark = pytest.mark.extended
+
 START = datetime(2026, 1, 1, tzinfo=UTC)
 NOW = datetime.now(UTC)
 CHAIN_ID = DeltaChainId(cluster_id=1, started_at=START)

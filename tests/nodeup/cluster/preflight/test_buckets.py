@@ -20,6 +20,8 @@ from nodeup.cluster.preflight.report import ClusterReport, Severity, Verdict
 from tests.nodeup.cluster.preflight.stores import CLUSTER, NOW, Bucket, run_bucket, write_cluster
 from tests.support.gcs import gcs_server
 
+pytestmark = pytest.mark.extended
+
 ROOT = Path(__file__).parents[4]
 #: Removes what macOS lacks, and fails on any change to a file and on any connection that leaves this machine.
 _GUARDED_NODEUP = """

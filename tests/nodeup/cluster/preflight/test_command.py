@@ -19,6 +19,8 @@ from tests.support.etcd_binaries import etcd_binaries
 from tests.support.snapshot import sample_backups
 from tests.support.transcripts import check_transcript, elide
 
+pytestmark = pytest.mark.extended
+
 Run = Callable[..., tuple[int, str]]
 
 
@@ -115,7 +117,6 @@ def test_exit_code_is_the_verdict_even_if_the_pipe_is_closed(tmp_path: Path) -> 
     assert (done.returncode, done.stderr) == (ExitCode.REFUSED, b"")
 
 
-@pytest.mark.extended
 @pytest.mark.transcript
 def test_manual_shows_the_report_of_a_cluster_in_a_bucket(
     run: Run, tmp_path: Path, monkeypatch: pytest.MonkeyPatch

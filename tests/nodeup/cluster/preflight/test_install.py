@@ -25,6 +25,8 @@ from tests.nodeup.cluster.preflight.stores import NOW, edit, write_cluster
 from tests.support.http import FakeResponse, http_server
 from tests.support.transcripts import check_transcript, elide
 
+pytestmark = pytest.mark.extended
+
 EXECUTABLE = b"#!/bin/sh\n# nodeup, protokube, etcd-manager and etcd-manager-ctl in one file\n"
 DIGEST = hashlib.sha256(EXECUTABLE).hexdigest()
 RELEASE = PinnedRelease(url="https://assets.example.com/0.6.0", digests={"amd64": DIGEST, "arm64": "b" * 64})

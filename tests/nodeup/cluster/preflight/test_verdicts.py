@@ -20,6 +20,8 @@ from nodeup.spec.boot import CloudProvider
 from tests.nodeup.cluster.preflight.stores import CLUSTER, NOW, edit, write_cluster
 from tests.support.state_stores import find_real_store
 
+pytestmark = pytest.mark.extended
+
 ROOT = Path(__file__).parents[4]
 
 

@@ -38,6 +38,8 @@ from tests.support.http import http_server
 from tests.support.node_directory import ROOT
 from tests.support.simulated_machine import PowerCutError
 
+pytestmark = pytest.mark.extended
+
 #: The first two lines of the real executable.
 HEADER = re.findall(r"^#!/bin/sh\n.*\n", (ROOT / "packaging/bundle.py").read_text(), re.MULTILINE)[0]
 OLD, NEW, NEWER = (f"{HEADER}echo nodeup version {number}\n".encode() for number in (1, 2, 3))

@@ -21,6 +21,8 @@ from nodeup.resources.readiness import KUBELET_CONFIG
 from tests.fakes.clock import FakeClock
 from tests.fakes.cri_runtime import FakeRuntime
 
+pytestmark = pytest.mark.extended
+
 BROKEN = ["runc create failed"] * 100
 
 

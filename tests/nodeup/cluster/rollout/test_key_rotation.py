@@ -35,13 +35,14 @@ from tests.fakes.host import FakeHost
 from tests.nodeup.cluster.rollout.encryption_configs import IDENTITY, aescbc
 from tests.nodeup.cluster.rollout.key_store import CA, NOW, SERVERS, SERVICE_ACCOUNT, Store, make_node
 
+pytestmark = pytest.mark.extended
+
 
 @pytest.fixture
 def store() -> Store:
     return Store().update()
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("name", [CA, SERVICE_ACCOUNT, "apiserver-aggregator-ca", "etcd-peers-ca-main"])
 def test_each_step_of_a_rotation_needs_the_previous_one_on_every_control_plane_node(store: Store, name: str) -> None:
     original = store.boot_all()

@@ -9,6 +9,8 @@ import pytest
 from agents.values.etcd_quota import QUOTA_VARIABLE, find_quota_problem
 from tests.nodeup.cluster.rollout.changes import Settings, build_change, classify, config
 
+pytestmark = pytest.mark.extended
+
 OLD = "https://api.internal.example.com"
 NEW = "https://bucket.s3.amazonaws.com"
 

@@ -16,6 +16,8 @@ from tests.fakes.rollout_nodes import START
 from tests.fakes.rollout_simulation import Simulation
 from tests.nodeup.cluster.rollout.coordinator.scenario_steps import NEEDS_DRAIN, applied
 
+pytestmark = pytest.mark.extended
+
 HOUR = timedelta(hours=1)
 
 

@@ -31,6 +31,8 @@ from tests.nodeup.certificates.renewal_setup import RenewalSetup, scene
 from tests.nodeup.cluster.rollout.key_store import CA, SERVERS, Store
 from tests.support.trial_node import SOURCE
 
+pytestmark = pytest.mark.extended
+
 __all__ = ["scene"]
 
 

@@ -18,6 +18,8 @@ from nodeup.cluster.rotation.steps import Step, parse_stored_config
 from tests.nodeup.cluster.rotation.encryption_steps import parse, provider, write
 from tests.nodeup.cluster.rotation.key_store import NAMES, KeyStore
 
+pytestmark = pytest.mark.extended
+
 
 def list_signers(keys: StoredKeys) -> dict:
     return {name: keys.keysets[name].primary.id for name in NAMES} | {"etcd": keys.encryption.config.writers[0]}

@@ -14,6 +14,8 @@ from nodeup.cluster.rollout.client.groups import StoredGroup
 from nodeup.spec.boot import Role
 from tests.nodeup.cluster.rollout.client.simulated_cluster import CLUSTER, edit_section, write_store
 
+pytestmark = pytest.mark.extended
+
 CONTROL_PLANE = "control-plane-main"
 WORKERS = "nodes-main"
 

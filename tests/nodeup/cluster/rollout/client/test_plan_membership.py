@@ -13,6 +13,8 @@ from tests.nodeup.cluster.rollout.client.plans import make_node
 from tests.support.ec2 import CREDENTIALS, REGION, ZONE
 from tests.support.http import http_server
 
+pytestmark = pytest.mark.extended
+
 AWS = Section("spec", {"cloudProvider": "aws", "subnets": [{"zone": ZONE}]})
 
 

@@ -21,6 +21,8 @@ from tests.fakes.rollout_nodes import build_rollout, start_rollout
 from tests.fakes.rollout_simulation import SimulatedCoordinator, Simulation
 from tests.fakes.target_groups import FakeTargetGroups, format_arn
 
+pytestmark = pytest.mark.extended
+
 WEB = ["web-0", "web-1", "web-2"]
 
 

@@ -22,6 +22,8 @@ from tests.fakes.rollout_simulation import Simulation
 from tests.nodeup.cluster.rollout.coordinator.faults import EXCLUDED, FAULTS, HOUR, SCALE_DOWN
 from tests.nodeup.cluster.rollout.coordinator.scenario_steps import NEEDS_DRAIN, applied, is_in
 
+pytestmark = pytest.mark.extended
+
 ZONES = {"zone-a": (1, "1"), "zone-b": (1, "1"), "zone-c": (1, "1")}
 SOAK = timedelta(seconds=30)
 LEASES = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases"

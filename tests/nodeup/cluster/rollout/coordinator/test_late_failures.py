@@ -18,6 +18,8 @@ from tests.nodeup.cluster.rollout.coordinator.faults import FAULTS
 from tests.nodeup.cluster.rollout.coordinator.scenario_steps import applied
 from tests.support.examples import examples
 
+pytestmark = pytest.mark.extended
+
 SOAK_SECONDS = 30
 
 

@@ -19,6 +19,8 @@ from tests.nodeup.cluster.rollout.coordinator.faults import EXCLUDED, HOUR, SCAL
 from tests.nodeup.cluster.rollout.coordinator.scenario_steps import applied, is_in
 from tests.support.recorder import wait_until
 
+pytestmark = pytest.mark.extended
+
 CORDON = {"spec": {"unschedulable": True}}
 #: Source: aws-node-termination-handler's pkg/node/node.go, with kops' defaults and with taintNode.
 NOTICE = {"metadata": {"labels": {EXCLUDED: "aws-node-termination-handler"}}, **CORDON}

@@ -23,6 +23,8 @@ from tests.fakes.memory_kube_api import NODES, PODS
 from tests.fakes.rollout_simulation import SimulatedCoordinator, Simulation
 from tests.nodeup.cluster.rollout.coordinator.scenario_steps import NEEDS_DRAIN, applied, is_in
 
+pytestmark = pytest.mark.extended
+
 
 def test_order_is_rehearsal_control_planes_api_servers_then_one_worker_group_at_a_time() -> None:
     groups = {"web": (2, "1"), "db": (1, "1"), "api": (2, "2"), "cp-b": (1, "1"), "cp-a": (1, "1")}
@@ -82,7 +84,6 @@ def test_change_that_needs_a_new_machine_stops_the_rollout() -> None:
     assert applied(simulation) == []
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("crash_after", range(12))
 def test_rollout_completes_if_the_coordinator_crashes_in_any_pass(crash_after: int) -> None:
     for passes in range(10):
