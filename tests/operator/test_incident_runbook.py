@@ -128,7 +128,6 @@ def test_commands_that_are_not_run_are_on_the_page_and_parse(reason: str) -> Non
 
 
 @pytest.mark.etcd
-@pytest.mark.slow
 @pytest.mark.timeout(900)
 def test_runbook_resolves_every_incident(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)

@@ -17,6 +17,7 @@ from agents.errors import AgentError, NotFoundError, none_on_error
 from tests.etcdmanager.object_history.undelete import samples
 from tests.etcdmanager.object_history.undelete.samples import Document, manifest
 from tests.support.etcd_binaries import VERSION, etcd_binaries
+from tests.support.forks import run_process
 from tests.support.kube_api_server import PROGRAM, require_program
 from tests.support.recorded_cluster import CLUSTER_NAME, RecordedCluster, recorded_cluster, wait_until
 
@@ -65,15 +66,18 @@ class Cluster:
         wait_until(lambda: self.get(claim)["status"]["phase"] == "Bound")
         return self.get(claim)
 
-    def start_undelete(self, *words: str) -> subprocess.Popen[str]:
+    def _prepare_undelete(self, *words: str) -> list[object]:
         self.recorded.sync()
-        argv = [
+        return [
             *(sys.executable, "-m", "etcdmanager.cli", "undelete", "--kubeconfig", self.recorded.kubeconfig),
             *("--backup-store", self.recorded.store_url, "--name", CLUSTER_NAME, "--scratch", self._directory),
             *("--kube-apiserver", require_program(PROGRAM, "kube-apiserver"), "--binaries", etcd_binaries(VERSION)),
             *("--encryption-config", self._directory / "encryption.json"),
             *words,
         ]
+
+    def start_undelete(self, *words: str) -> subprocess.Popen[str]:
+        argv = self._prepare_undelete(*words)
         return subprocess.Popen(
             argv, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True
         )
@@ -81,8 +85,9 @@ class Cluster:
     def undelete(self, *words: str, code: int = 0) -> str:
         """Run the command, check its exit code and that it prints no Secret, and return its output."""
         started = time.monotonic()
-        process = self.start_undelete(*words)
-        output, errors = process.communicate(timeout=600)
+        process = run_process(self._prepare_undelete(*words), timeout=600)
+        output = process.stdout
+        errors = process.stderr
         print(f"$ undelete {' '.join(words)}  ({time.monotonic() - started:.1f} s)\n{output[:6000]}{errors}")
         assert process.returncode == code
         assert samples.PASSWORD not in output + errors

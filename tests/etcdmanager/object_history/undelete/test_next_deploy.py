@@ -29,6 +29,7 @@ from tests.etcdmanager.object_history.undelete import samples
 from tests.etcdmanager.object_history.undelete.real_cluster import CONFIRM, HELD, Cluster, cluster  # noqa: F401
 from tests.etcdmanager.object_history.undelete.samples import Document, manifest
 from tests.kubernetes.programs import helm_program
+from tests.support.go_settings import get_go_settings
 from tests.support.recorded_cluster import wait_until
 
 pytestmark = [pytest.mark.etcd, pytest.mark.kubernetes, pytest.mark.timeout(900)]
@@ -66,6 +67,7 @@ class Application:
     @property
     def environment(self) -> dict[str, str]:
         return {
+            **get_go_settings(),
             "HOME": str(self.cluster.recorded.kubeconfig.parent),
             "KUBECONFIG": str(self.cluster.recorded.kubeconfig),
             "PATH": f"{Path(kubectl_program()).parent}:{os.defpath}",
@@ -250,19 +252,26 @@ ROLLBACK = "helm rollback shop 1"
 RECORD = "etcd-manager undelete secret/sh.helm.release.v1.shop.v1"
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("tool", HELM_VERSIONS)
+CHANGES = (
+    (upgrade, RELEASE, [ROLLBACK]),
+    (upgrade, ("widget/shop",), [ROLLBACK]),
+    (fail_upgrade, RELEASE, [ROLLBACK]),
+    (interrupt_upgrade, (), [ROLLBACK]),
+    (prune_history, RELEASE, [RECORD, ROLLBACK]),
+    (keep_history, RELEASE, [ROLLBACK]),
+    (reinstall, ("configmap/shop",), ["etcd-manager undelete --release shop"]),
+    (reinstall_and_upgrade, RELEASE, [RECORD, ROLLBACK]),
+)
+#: CI follows each of the three hints once, and uses both Helm versions.
+CHANGES_IN_CI = (("helm4", CHANGES[0]), ("helm3", CHANGES[4]), ("helm4", CHANGES[6]))
+
+
 @pytest.mark.parametrize(
-    ("change", "selection", "expected"),
+    ("tool", "change", "selection", "expected"),
     [
-        (upgrade, RELEASE, [ROLLBACK]),
-        (upgrade, ("widget/shop",), [ROLLBACK]),
-        (fail_upgrade, RELEASE, [ROLLBACK]),
-        (interrupt_upgrade, (), [ROLLBACK]),
-        (prune_history, RELEASE, [RECORD, ROLLBACK]),
-        (keep_history, RELEASE, [ROLLBACK]),
-        (reinstall, ("configmap/shop",), ["etcd-manager undelete --release shop"]),
-        (reinstall_and_upgrade, RELEASE, [RECORD, ROLLBACK]),
+        pytest.param(tool, *change, marks=() if (tool, change) in CHANGES_IN_CI else pytest.mark.slow)
+        for tool in HELM_VERSIONS
+        for change in CHANGES
     ],
 )
 def test_helm_upgrade_is_left_to_the_commands_in_the_hint(
