@@ -1,4 +1,4 @@
-# Every target installs what it needs. `make help` lists the targets and says which ones need root.
+# Every target installs what it needs. `make help` lists the targets marked "##", and `make help-all` adds those marked "#:".
 PYTHON := .venv/bin/python
 VENV   := .venv/.complete
 ETCD   := .cache/etcd/default/etcd
@@ -8,12 +8,13 @@ SECONDS ?= 60
 PLAYS ?=
 SCENARIOS ?= 10000
 FIRST ?= 0
+SHARD ?= 1/1
 CODE   := agents nodeup protokube etcdmanager
 LINTED := $(CODE) tests examples benchmarks packaging
 # Tests must never query the instance metadata service of the machine that they run on.
 export AWS_EC2_METADATA_DISABLED := true
 # tests/suites/table.py defines the suites and the programs that they download. .ci/run sets CI_REPORTS.
-CI_OPTIONS := $(if $(CI_REPORTS),--strict-skips --suite-reports=$(CI_REPORTS) --durations=15 -rfE)
+CI_OPTIONS := $(if $(CI_REPORTS),--strict-skips --suite-reports=$(CI_REPORTS) -rfE)
 # The single-file executable has no aliases for old Python names, so only test-compat runs with them.
 OLD_NAMES := NODE_AGENTS_OLD_NAMES=off
 PYTEST = env $(OLD_NAMES) $(PYTHON) -m pytest -q $(CI_OPTIONS)
@@ -32,137 +33,129 @@ unexport PYTHONDONTWRITEBYTECODE
 .DEFAULT_GOAL := help
 
 ##@ Getting started
-.PHONY: demo test aws-trial
+.PHONY: demo aws-trial
 demo: $(VENV) $(ETCD)  ## plan a node, then run three etcd-managers on loopback through a crash, a backup and a restore
 	$(PYTHON) examples/demo.py
-
-test: test-unit test-compat  ## run the quick unit and compatibility tests, and `conformance` if you have its corpus (any user)
-	@$(if $(CORPUS),$(MAKE) --no-print-directory conformance,echo "make test: $(NO_CORPUS)")
-	@echo "To run the slow suites as well: sudo make test-all"
 
 aws-trial: $(VENV)  ## create, test and delete a small cluster in your AWS account (costs money; asks first); OPTIONS=…
 	$(MAKE) release RELEASE=build/aws-release
 	$(PYTHON) examples/aws_trial.py --release build/aws-release $(OPTIONS)
 
-##@ Quality
-.PHONY: check test-unit test-compat lint type fmt property
-check: lint type test  ## run lint, type and test
+##@ Tests (docs/design/testing.md)
+.PHONY: test ci release-check test-long check fmt lint type
+test:  ## run the quick tests, as any user
+	@$(MAKE) --no-print-directory -j2 $(VENV) $(ETCD)
+	@$(MAKE) --no-print-directory test-unit test-compat SELECTION='-m "not extended"'
+	@$(if $(CORPUS),$(MAKE) --no-print-directory conformance,echo "make test: $(NO_CORPUS)")
+	@echo "To run real etcd clusters and boot machines as well: sudo make ci"
 
-test-unit: $(VENV) $(ETCD)  ## run the quick unit tests
-	HYPOTHESIS_PROFILE=quick $(PYTEST) $(PARALLEL) --suite=unit
+ci: require-root  ## run what CI runs: lint, the quick tests, real etcd and Kubernetes, and booted machines (needs root)
+	.ci/run
 
-test-compat: OLD_NAMES :=
-test-compat: $(VENV) $(ETCD)  ## check the Python names and stored formats of all releases
-	$(PYTEST) $(PARALLEL) --suite=compat
+RUN_STEPS = $(PYTHON) -m tests.suites.release_check $(if $(SEED),--seed=$(SEED))
+release-check: require-peers require-root $(VENV) $(ETCD)  ## run CI, two clusters of the real kops and new random samples; resumes (needs root and kops)
+	$(RUN_STEPS)
 
-lint: $(VENV)  ## run ruff, and shellcheck, actionlint and systemd-analyze verify if they are installed
-	.venv/bin/ruff check $(LINTED)
-	.venv/bin/ruff format --check $(LINTED)
-	$(PYTHON) packaging/check_aliases.py
-	packaging/lint-shell-and-units
+test-long: require-upstream require-root $(VENV) $(ETCD)  ## run all other tests, or one shard such as SHARD=2/8; resumes (needs root and kops)
+	$(RUN_STEPS) --long=$(SHARD)
 
-type: $(VENV)  ## run mypy in strict mode on the four packages
-	.venv/bin/mypy
+check: lint type test  ## run lint, type checks and the quick tests
 
 fmt: $(VENV)  ## format the code and apply ruff's automatic fixes
 	.venv/bin/ruff check --fix $(LINTED)
 	.venv/bin/ruff format $(LINTED)
 	$(PYTHON) packaging/check_aliases.py --fix
 
-property: $(VENV)  ## run the property tests with 200 times as many examples as `make test`
+lint: $(VENV)  #: run ruff, and shellcheck, actionlint and systemd-analyze verify if they are installed
+	.venv/bin/ruff check $(LINTED)
+	.venv/bin/ruff format --check $(LINTED)
+	$(PYTHON) packaging/check_aliases.py
+	packaging/lint-shell-and-units
+
+type: $(VENV)  #: run mypy in strict mode on the four packages
+	.venv/bin/mypy
+
+# `make test-NAME` runs one suite of tests/suites/table.py. HOW has its options.
+PARALLEL_SUITES := unit compat extended etcd root tools api-server slow
+MACHINE_SUITES  := machines aws slow-machines vm release upstream
+SUITE_TARGETS   := $(addprefix test-,$(PARALLEL_SUITES) $(MACHINE_SUITES) conformance)
+.PHONY: $(SUITE_TARGETS) conformance all-etcd-versions
+$(addprefix test-,$(PARALLEL_SUITES)): HOW = $(PARALLEL)
+test-unit: export HYPOTHESIS_PROFILE := quick
+test-compat: OLD_NAMES :=
+test-compat: HOW += $(SELECTION)
+test-conformance: require-corpus
+test-conformance: HOW = -n $(WORKERS)
+test-aws: HOW = -s -x
+test-vm: HOW = -x
+test-slow: all-etcd-versions
+# A part of the suite, which PYTEST_ADDOPTS selects, may need fewer programs. A missing one then fails as a skip.
+test-upstream: $(if $(PYTEST_ADDOPTS),require-kops,require-upstream)
+test-upstream: HOW = --strict-skips
+test-upstream: export KOPS_CHANNELS = $(KOPS_PROGRAMS)/channels
+$(addprefix test-,$(MACHINE_SUITES) root): require-root
+$(SUITE_TARGETS): $(VENV) $(ETCD)
+$(SUITE_TARGETS): test-%:
+	$(PYTEST) $(HOW) --suite=$*
+
+conformance: test-conformance
+
+all-etcd-versions:
+	packaging/fetch-etcd all
+
+##@ Parts of suites
+.PHONY: test-all test-aws-trial test-restores test-rollout test-certificates test-sbom
+test-all:  #: run the suites of CI one after the other, with more random cases; release-check and test-long run the rest
+	@echo "make test-all runs only the suites of CI. To run every test: make release-check test-long"
+	$(MAKE) -j1 test-unit test-compat $(if $(CORPUS),conformance) test-extended test-generated test-etcd test-root \
+		test-tools test-machines test-api-server test-aws
+
+test-aws-trial: require-kops require-root $(VENV) $(ETCD)  #: run the script of aws-trial on the mock region
+	$(PYTEST) -s --suite=upstream tests/aws/test_trial.py
+
+test-restores: require-root $(VENV) $(ETCD)  #: time restores on the mock region, with three control planes if KOPS is set
+	$(PYTEST) -s -x --suite=slow-machines tests/aws/test_restores.py
+
+test-rollout: require-root $(VENV) $(ETCD)  #: lose machines and fail rollouts on five bare-metal machines
+	$(PYTEST) -s --suite=slow-machines tests/kubernetes/test_rollout.py
+
+test-certificates: require-root $(VENV) $(ETCD)  #: run a cluster with ten-minute certificates for MINUTES (default 10)
+	CERTIFICATES_MINUTES=$(MINUTES) $(PYTEST) -s --suite=slow-machines tests/kubernetes/test_short_certificates.py
+
+test-sbom: $(VENV)  #: check the bill of materials of both architectures with the SPDX project's validator
+	$(PYTEST) --suite=release tests/packaging/test_bill_of_materials.py
+
+##@ Random exploration and measurement
+.PHONY: test-generated property fuzz simulate crash-matrix soak bench
+test-generated: $(VENV)  #: run the property tests and simulations with ten times as many cases as `make test`
+	$(PYTEST) -n $(WORKERS) --suite=unit --suite=extended -m "hypothesis or generated"
+
+property: $(VENV)  #: run the property tests with 200 times as many examples as `make test`
 	HYPOTHESIS_PROFILE=thorough $(PYTEST) -n $(WORKERS) --suite=unit --suite=extended -m hypothesis
 
-##@ Slow test suites
-.PHONY: test-all test-extended test-generated test-etcd fuzz
-test-all:  ## run the suites of CI and test-generated (needs root)
-	$(MAKE) -j1 test test-extended test-generated test-etcd test-root test-tools test-machines test-api-server test-aws
-
-# Many of these tests wait, so one more worker keeps the cores busy.
-test-extended: $(VENV) $(ETCD)  ## run the unit tests that take too long for `make test` (any user)
-	$(PYTEST) -n $$(($(WORKERS) + 1)) --dist loadfile --suite=extended
-
-test-generated: $(VENV)  ## run the property tests and simulations with ten times as many cases as `make test` (any user)
-	$(PYTEST) -n $(WORKERS) --suite=unit -m "hypothesis or generated"
-
-test-etcd: $(VENV) $(ETCD)  ## run the tests that start real etcd processes on loopback (any user)
-	$(PYTEST) $(PARALLEL) --suite=etcd
-
-fuzz: $(VENV)  ## fuzz every parser for SECONDS (default 60), with limits on memory and time
+fuzz: $(VENV)  #: fuzz every parser for SECONDS (default 60), with limits on memory and time
 	$(PYTHON) -m tests.parsers.fuzz --seconds $(SECONDS)
 
-.PHONY: conformance test-root test-machines test-api-server test-aws test-certificates
-.PHONY: test-aws-trial test-restores test-rollout test-vm test-release
-.PHONY: test-tools test-upstream test-slow test-slow-machines crash-matrix simulate soak bench release-check
-conformance: $(VENV)  ## compare with upstream nodeup on the corpus in KOPS_CONFORMANCE_CORPUS
-	@test -n "$(CORPUS)" || { echo "make conformance: $(NO_CORPUS)" >&2; exit 3; }
-	$(PYTEST) -n $(WORKERS) --suite=conformance
-
-test-root: require-root $(VENV) $(ETCD)  ## run the tests that need root for mounts, loop devices and namespaces
-	$(PYTEST) $(PARALLEL) --suite=root
-
-test-tools: $(VENV) $(ETCD)  ## test against BusyBox, containerd, Garage, promtool and the Rust coreutils (some need root)
-	$(PYTEST) $(PARALLEL) --suite=tools
-
-test-machines: require-root $(VENV) $(ETCD)  ## boot Debian machines with systemd and cloud-init (needs root)
-	$(PYTEST) --suite=machines
-
-test-api-server: $(VENV) $(ETCD)  ## test object history, rollouts and settings against real Kubernetes programs (some need root)
-	$(PYTEST) $(PARALLEL) --suite=api-server
-
-test-aws: require-root $(VENV) $(ETCD)  ## boot, change, upgrade and restore one cluster on a mock AWS region (needs root)
-	$(PYTEST) -s -x --suite=aws
-
-test-upstream: require-upstream require-kops require-root $(VENV) $(ETCD)  ## run everything that needs the real kops or upstream's agents (needs root)
-	KOPS_CHANNELS="$(KOPS_PROGRAMS)/channels" $(PYTEST) --strict-skips --suite=upstream --suite=aws-trial
-
-test-slow: $(VENV) $(ETCD)  ## run the failure scenarios and other tests that take too long for CI (some need root)
-	packaging/fetch-etcd all
-	$(PYTEST) $(PARALLEL) --suite=slow
-
-test-slow-machines: require-root $(VENV) $(ETCD)  ## run the tests with booted machines that take too long for CI (needs root)
-	$(PYTEST) --suite=slow-machines
-
-test-restores: require-root $(VENV) $(ETCD)  ## time restores on the mock region, with three control planes if KOPS is set (needs root)
-	$(PYTEST) -s -x --suite=restores
-
-test-aws-trial: require-kops require-root $(VENV) $(ETCD)  ## run the script of aws-trial on the mock region (needs root, KOPS and KOPS_PROGRAMS)
-	$(PYTEST) -s --suite=aws-trial
-
-test-rollout: require-root $(VENV) $(ETCD)  ## upgrade five machines from the previous release, lose one, and roll out changes (needs root)
-	$(PYTEST) -s --suite=rollout
-
-test-certificates: require-root $(VENV) $(ETCD)  ## run a cluster with ten-minute certificates for MINUTES (default 10; needs root)
-	CERTIFICATES_MINUTES=$(MINUTES) $(PYTEST) -s --suite=certificates
-
-test-vm: require-root $(VENV) $(ETCD)  ## boot full VMs in qemu for hot-plug, cgroups, power cuts and GCE (needs root; not in CI)
-	$(PYTEST) -x --durations=0 --suite=vm
-
-test-release: require-root $(VENV)  ## build the release twice, check it with cosign and run its image with runc (needs root; not in CI)
-	$(PYTEST) --suite=release
-
-crash-matrix: $(VENV) $(ETCD)  ## kill each agent at every durable step and rerun it; PLAYS="rollback restore" selects cases
-	$(PYTHON) -m tests.crashes $(PLAYS)
-
-simulate: $(VENV)  ## run SCENARIOS (default 10000) simulated failure scenarios; resumes after an interruption
+simulate: $(VENV)  #: run SCENARIOS (default 10000) simulated failure scenarios; resumes after an interruption
 	$(PYTHON) -m tests.simulator --scenarios $(SCENARIOS) --first $(FIRST)
 
-soak: $(VENV) $(ETCD)  ## inject random faults into three managers for MINUTES (default 10); more fault types as root
-	SOAK_MINUTES=$(MINUTES) $$(test "$$(id -u)" = 0 && echo unshare --net --mount) $(PYTEST) -s --suite=soak
+crash-matrix: $(VENV) $(ETCD)  #: kill each agent at every durable step and rerun it; PLAYS="rollback restore" selects cases
+	$(PYTHON) -m tests.crashes $(PLAYS)
 
-bench: $(VENV) $(ETCD)  ## measure the figures in docs/benchmarks.md (needs root)
+soak: $(VENV) $(ETCD)  #: inject random faults into three managers for MINUTES (default 10); more fault types as root
+	SOAK_MINUTES=$(MINUTES) $$(test "$$(id -u)" = 0 && echo unshare --net --mount) $(PYTEST) -s tests/soak
+
+bench: $(VENV) $(ETCD)  #: measure the figures in docs/benchmarks.md (needs root)
 	$(PYTHON) benchmarks/all.py
 
-release-check: require-upstream require-kops require-root $(VENV) $(ETCD)  ## run every suite; resumes after an interruption (needs root and upstream's programs)
-	$(PYTHON) -m tests.suites.release_check
-
 ##@ Build
-.PHONY: docs transcripts build release packages proto lock lock-parts outdated test-sbom clean
+.PHONY: docs transcripts build release packages proto lock lock-parts outdated clean
 docs: $(MKDOCS)  ## build the searchable site in build/site, and fail on a broken link
 	rm -rf build/docs && mkdir -p build/docs
 	git ls-files -z '*.md' '*.py' '*.svg' '*.css' packaging/monitoring ':!tests/*.md' | xargs -0 cp --parents -t build/docs
 	PYTHONPATH=$(MKDOCS) $(PYTHON) -m mkdocs build --config-file packaging/mkdocs.yml
 
-transcripts: $(VENV) $(ETCD)  ## rewrite the command output in the documentation from real runs (some need root)
+transcripts: $(VENV) $(ETCD)  #: rewrite the command output in the documentation from real runs (some need root)
 	GOLDEN=write $(PYTEST) --suite=all -m transcript
 
 build: $(VENV)  ## build the wheel and the single-file executable in dist/
@@ -172,28 +165,26 @@ release: $(VENV)  ## write a release to RELEASE=DIR; SIGNING_KEY=FILE signs it, 
 	@test -n "$(RELEASE)" || { echo "make release: specify the output directory with RELEASE=DIR" >&2; exit 3; }
 	@$(PYTHON) packaging/release.py "$(RELEASE)" --kops "$(KOPS)" $${SIGNING_KEY:+--signing-key="$$SIGNING_KEY"}
 
-packages: $(VENV)  ## build deb and rpm packages in dist/ (needs dpkg-deb and rpmbuild)
+packages: $(VENV)  #: build deb and rpm packages in dist/ (needs dpkg-deb and rpmbuild)
 	$(PYTHON) packaging/packages.py --out dist
 
-proto: $(VENV)  ## regenerate the gRPC code from the .proto files
+proto: $(VENV)  #: regenerate the gRPC code from the .proto files
 	$(PYTHON) packaging/generate_proto.py
 
-lock: $(VENV)  ## pin the versions installed in .venv in packaging/requirements.txt
+lock: $(VENV)  #: pin the versions installed in .venv in packaging/requirements.txt
 	$(PYTHON) -m pip freeze --all --exclude-editable --exclude pip --exclude systemd-python > packaging/requirements.txt
 
-lock-parts: $(VENV)  ## pin the Python, libraries and wheels that go into the single-file executable
+lock-parts: $(VENV)  #: pin the Python, libraries and wheels that go into the single-file executable
 	$(PYTHON) packaging/parts.py
 
-outdated: $(VENV)  ## report pins that have newer versions, and bundled software whose support ends soon
+outdated: $(VENV)  #: report pins that have newer versions, and bundled software whose support ends soon
 	$(PYTHON) packaging/outdated.py
-
-test-sbom: $(VENV)  ## check the bill of materials of both architectures with the SPDX project's validator (needs micromamba)
-	$(PYTEST) --suite=sbom
 
 clean:  ## remove all build output, caches and downloads
 	rm -rf .venv .cache build dist *.egg-info .mypy_cache .ruff_cache .pytest_cache .hypothesis
 	find $(CODE) tests examples benchmarks -name __pycache__ -type d -prune -exec rm -rf {} +
 
+KOPS_IMAGE_PROGRAMS := channels dns-controller kops-controller kops-utils-cp kube-apiserver-healthcheck
 # $(call require,VARIABLES) fails unless each variable names a file or directory.
 missing = $(strip $(foreach variable,$(1),$(if $(wildcard $($(variable))),,$(variable))))
 require = test -z "$(missing)" || { echo "make: set these to existing paths (docs/design/testing.md): $(missing)" >&2; exit 3; }
@@ -201,17 +192,24 @@ require = test -z "$(missing)" || { echo "make: set these to existing paths (doc
 require_programs = for name in $(1); do \
 	test -x "$(KOPS_PROGRAMS)/$$name" || { echo "make: $$name is missing from KOPS_PROGRAMS" >&2; exit 3; }; done
 
-.PHONY: require-root require-kops require-upstream
+.PHONY: require-root require-corpus require-kops require-peers require-upstream
 require-root:
 	@test "$$(id -u)" = 0 || { echo "make $(MAKECMDGOALS): must be run as root" >&2; exit 3; }
 
 require-kops:
 	@$(call require,KOPS KOPS_PROGRAMS)
-	@$(call require_programs,channels dns-controller kops-controller kops-utils-cp kube-apiserver-healthcheck)
+	@$(call require_programs,$(KOPS_IMAGE_PROGRAMS))
+
+require-corpus:
+	@test -n "$(CORPUS)" || { echo "make conformance: $(NO_CORPUS)" >&2; exit 3; }
+
+require-peers:
+	@$(call require,KOPS KOPS_PROGRAMS GO_ETCD_MANAGER)
+	@$(call require_programs,$(KOPS_IMAGE_PROGRAMS) nodeup)
 
 require-upstream:
 	@$(call require,KOPS KOPS_PROGRAMS KOPS_REPOSITORY GO_ETCD_MANAGER GO_ETCD_MANAGER_CTL)
-	@$(call require_programs,nodeup)
+	@$(call require_programs,$(KOPS_IMAGE_PROGRAMS) nodeup)
 	@test -x "$(or $(NODE_AGENTS_CACHE),.cache)/etcd/3.6.14/etcd" || \
 		{ echo "make: add etcd 3.6.14 to the cache (docs/design/testing.md)" >&2; exit 3; }
 
@@ -225,6 +223,14 @@ $(MKDOCS): packaging/docs-requirements.txt | $(VENV)
 $(ETCD):
 	packaging/fetch-etcd default
 
-.PHONY: help
-help:  ## show this help
-	@awk 'BEGIN {FS = ":.*##"} /^##@/ {printf "\n%s\n", substr($$0, 5)} /^[a-z-]+:.*##/ {printf "  %-21s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
+.PHONY: help help-all
+# $(call list_targets,MARK) prints the targets whose comment starts with the pattern MARK, under their headings.
+list_targets = awk -F ':.*  $(1) ' '/^\#\#@/ {heading = "\n" substr($$0, 5) "\n"} \
+	/^[a-z-]+:/ && NF > 1 {printf "%s  %-18s %s\n", heading, $$1, $$2; heading = ""}' $(MAKEFILE_LIST)
+help:
+	@$(call list_targets,##)
+	@printf '\n`make help-all` lists the other targets, and the suites that `make test-NAME` runs.\n'
+
+help-all:
+	@$(call list_targets,#[#:])
+	@printf '\nOne suite\n  %s\n' '$(SUITE_TARGETS)' | fmt -w 100

@@ -50,6 +50,12 @@ def _read_all_sources() -> str:
     return "\n".join(path.read_text() for name in names.split() if (path := ROOT / name).is_file())
 
 
+@cache
+def _list_make_targets() -> set[str]:
+    database = subprocess.run(["make", "-pq", "help"], cwd=ROOT, capture_output=True, text=True, check=False).stdout
+    return set(re.findall(r"(?m)^([a-z-]+):", database))
+
+
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
 def test_docs_page_has_no_broken_references(page: Path) -> None:
     links = [
@@ -64,7 +70,7 @@ def test_docs_page_has_no_broken_references(page: Path) -> None:
     ] == []
     assert [text for text in code if _REPOSITORY_PATH.fullmatch(text) and not (ROOT / text).exists()] == []
     targets = {name for text in code for name in re.findall(r"^make ([a-z-]+)", text)}
-    assert [name for name in targets if f"\n{name}:" not in _read_all_sources()] == []
+    assert [name for name in targets if name not in _list_make_targets()] == []
     variables = {name for text in code for name in re.findall(r"(?<![\w…])[A-Z][A-Z0-9]*_[A-Z0-9_]+\b(?!…)", text)}
     assert [name for name in sorted(variables) if name not in _read_all_sources()] == []
 

@@ -110,7 +110,7 @@ def test_debian_package_has_the_distribution_and_source_that_scanners_need(tmp_p
     assert f"&distro=debian-{release}&" in contents["libssl3t64"]["externalRefs"][0]["referenceLocator"]
 
 
-@pytest.mark.sbom
+@pytest.mark.release
 @pytest.mark.timeout(1800)
 @pytest.mark.parametrize("architecture", ARCHITECTURES)
 def test_document_of_locked_files_is_valid_spdx_and_lists_every_tls_stack(architecture: str, tmp_path: Path) -> None:

@@ -4,16 +4,24 @@ from __future__ import annotations
 
 import json
 import os
-from collections import Counter
+import re
+import shutil
+import tempfile
+from collections import Counter, defaultdict
 from functools import cache
 from pathlib import Path
 
 import pytest
 
 from tests.suites.table import SUITES, Suite, explain_skip, find_suite
+from tests.support import go_settings
 
 #: The markers that `pytest_ignore_collect` searches for in a file's text.
 _SEARCHED_MARKERS = frozenset({"transcript", *(marker for suite in SUITES for marker in suite.markers)})
+_FILE_MARKERS = re.compile(r"(?ms)^pytestmark = (?:\[.*?\]$|[^\n]*)")
+_MEMORY = "/dev/shm"
+#: A few etcd clusters at a time, each member of which preallocates 128 MB.
+_MIN_FREE_BYTES = 4 << 30
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -22,6 +30,17 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     group.addoption("--suite", action="append", default=[], choices=names, help="run only this suite; may be repeated")
     group.addoption("--strict-skips", action="store_true", help="fail at the end if a test was skipped unexpectedly")
     group.addoption("--suite-reports", metavar="DIR", help="write the outcome to this directory")
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    """Save CPU time if the suites allow it. On tmpfs, fsync is free, and no other suite can delay it."""
+    selected = _get_selected_suites(config)
+    if not selected or not all(suite.is_frugal for suite in selected):
+        return
+    os.environ.update(go_settings.FRUGAL)
+    if _has_usable_memory_directory():
+        os.environ["TMPDIR"] = _MEMORY
+        tempfile.tempdir = _MEMORY
 
 
 @pytest.hookimpl(tryfirst=True)
@@ -46,15 +65,14 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
         # These files cannot be imported while the old Python names are disabled.
         selected = [suite for suite in selected if "compat" in suite.markers]
     required = {config.option.markexpr} & _SEARCHED_MARKERS
-    return None if any(markers >= {*suite.markers, *required} for suite in selected) else True
+    common = _find_file_markers(collection_path)
+    possible = (suite for suite in selected if find_suite({*common, *suite.markers}) == suite)
+    return None if any(markers >= {*suite.markers, *required} for suite in possible) else True
 
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Deselect the tests of other suites, and refuse a test that its own target would not find.
-
-    The unit suite imports the files of the other suites too, so `make test` checks their tests.
-    """
+    """Deselect the tests of other suites, and refuse a test that its own target would not find."""
     selected = _get_selected_suites(config) or SUITES
     kept = []
     deselected = []
@@ -82,6 +100,7 @@ def pytest_sessionfinish(session: pytest.Session) -> None:
             "passed": len(_list_reports(config, "passed")),
             "failed": sorted({report.nodeid for report in _list_reports(config, "failed", "error")}),
             "skipped": Counter(message for _, message in _list_skips(config)),
+            "seconds": _sum_durations(config),
         }
         Path(directory, f"{'+'.join(config.option.suite)}.json").write_text(json.dumps(outcome))
 
@@ -107,6 +126,20 @@ def _find_markers(path: Path) -> frozenset[str]:
     return frozenset(implied | {marker for marker in _SEARCHED_MARKERS if f"mark.{marker}" in text})
 
 
+def _find_file_markers(path: Path) -> set[str]:
+    """Return the markers that all tests of a file have."""
+    assignments = "".join(_FILE_MARKERS.findall(path.read_text()))
+    return set(re.findall(r"mark\.(\w+)", assignments))
+
+
+def _has_usable_memory_directory() -> bool:
+    return (
+        os.access(_MEMORY, os.W_OK)
+        and shutil.disk_usage(_MEMORY).free >= _MIN_FREE_BYTES
+        and not os.statvfs(_MEMORY).f_flag & os.ST_NOEXEC
+    )
+
+
 def _is_worker(config: pytest.Config) -> bool:
     return hasattr(config, "workerinput")
 
@@ -114,6 +147,14 @@ def _is_worker(config: pytest.Config) -> bool:
 def _list_reports(config: pytest.Config, *outcomes: str) -> list[pytest.TestReport]:
     stats = config.pluginmanager.get_plugin("terminalreporter").stats
     return [report for outcome in outcomes for report in stats.get(outcome, ())]
+
+
+def _sum_durations(config: pytest.Config) -> dict[str, float]:
+    """Return the time of each test, including its fixtures. pytest files a passed setup or teardown under ""."""
+    seconds: dict[str, float] = defaultdict(float)
+    for report in _list_reports(config, "", "passed", "failed", "error"):
+        seconds[report.nodeid] += getattr(report, "duration", 0)
+    return seconds
 
 
 def _list_skips(config: pytest.Config) -> list[tuple[str, str]]:

@@ -1,42 +1,25 @@
-"""Run every check that a release needs, and resume after an interruption (`make release-check`).
+"""Run the steps of `make release-check` or `make test-long`, and resume after an interruption.
 
-A step that has passed is not repeated until its inputs change. The inputs of most steps are the files that are shipped,
-so a repaired test or page costs only the steps that failed. Progress and logs are in .cache/release-check.
+A step that has passed is not repeated until its inputs change. Each run has a new seed, which it keeps until all steps
+have passed, so that a failure cannot disappear by running it again. Progress and logs are in .cache.
 """
 
 from __future__ import annotations
 
-import hashlib
+import argparse
 import json
+import random
 import re
-import shlex
 import subprocess
 import sys
 import time
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Literal
 
-from tests.suites.table import SUITES, Suite
-
-ROOT = Path(__file__).resolve().parents[2]
-_SHIPPED = ("agents", "nodeup", "protokube", "etcdmanager", "packaging", "systemd", "pyproject.toml")
-#: These suites take so long that each of their files is a step.
-_SPLIT_SUITES = frozenset({"upstream", "slow-machines", "vm"})
-#: `make test-upstream` includes this suite.
-_INCLUDED_SUITE = "aws-trial"
-_MAKE = ("make", "--no-print-directory")
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Step:
-    name: str
-    command: tuple[str, ...]
-    #: The paths whose content the result depends on.
-    inputs: tuple[str, ...] = _SHIPPED
-    #: If true, the command takes `--progress FILE` and resumes by itself.
-    saves_progress: bool = False
+from tests.suites.inputs import SourceTree
+from tests.suites.steps import ROOT, SEED, Step, list_long_steps, list_release_steps
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -49,22 +32,25 @@ class Result:
 
 def main() -> int:
     """Run the steps that have not passed on this commit, print all results, and return the exit status."""
+    parser = argparse.ArgumentParser(prog="python -m tests.suites.release_check")
+    parser.add_argument("--long", type=parse_shard, metavar="N/TOTAL", help="run this shard of the long run instead")
+    parser.add_argument("--seed", type=int, help="repeat the samples of an earlier run")
+    options = parser.parse_args()
     if changes := _git(ROOT, "status", "--porcelain", "--untracked-files=no"):
-        sys.stderr.write(f"cannot check a release with uncommitted changes:\n{changes}")
+        sys.stderr.write(f"cannot run with uncommitted changes:\n{changes}")
         return 3
-    return ReleaseCheck(ROOT, ROOT / ".cache/release-check").run(list(list_steps()))
+    if options.long:
+        check = ReleaseCheck(ROOT, ROOT / ".cache/test-long", title="The long run")
+        return check.run(list(list_long_steps())[options.long], options.seed)
+    return ReleaseCheck(ROOT, ROOT / ".cache/release-check").run(list(list_release_steps()), options.seed)
 
 
-def list_steps() -> Iterator[Step]:
-    yield Step(name="check", command=(*_MAKE, "check", "docs"), inputs=(".",))
-    for suite in SUITES:
-        if suite.omitted_because and suite.name != _INCLUDED_SUITE:
-            yield from _list_suite_steps(suite)
-    yield Step(name="ci", command=(".ci/run",))
-    yield Step(name="test-generated", command=(*_MAKE, "test-generated"))
-    yield Step(name="fuzz", command=(*_MAKE, "fuzz"))
-    yield Step(name="simulate", command=(sys.executable, "-m", "tests.simulator"), saves_progress=True)
-    yield Step(name="crash-matrix", command=(sys.executable, "-m", "tests.crashes"), saves_progress=True)
+def parse_shard(text: str) -> slice:
+    """Return the steps of a shard such as `2/8`. Long steps are neighbors, so a shard takes every eighth one."""
+    match = re.fullmatch(r"(\d+)/(\d+)", text)
+    if not match or not 1 <= int(match[1]) <= int(match[2]):
+        raise argparse.ArgumentTypeError(f"expected a shard such as 2/8, got {text!r}")
+    return slice(int(match[1]) - 1, None, int(match[2]))
 
 
 def select_steps(steps: Sequence[Step], results: Mapping[str, Result], digests: Mapping[str, str]) -> list[Step]:
@@ -80,41 +66,57 @@ def select_steps(steps: Sequence[Step], results: Mapping[str, Result], digests: 
 class ReleaseCheck:
     """Runs steps in a Git working tree, and saves each result at once."""
 
-    def __init__(self, root: Path, directory: Path) -> None:
+    def __init__(self, root: Path, directory: Path, *, title: str = "The release check") -> None:
         self._root = root
         self._directory = directory
+        self._title = title
+        self._seed_file = directory / "seed"
         self._results_file = directory / "results.json"
         saved = json.loads(self._results_file.read_text()) if self._results_file.exists() else {}
         self._results = {name: Result(**fields) for name, fields in saved.items()}
 
-    def run(self, steps: Sequence[Step]) -> int:
+    def run(self, steps: Sequence[Step], seed: int | None = None) -> int:
+        """Run the pending steps. If a seed is given, the steps that use it run again."""
         self._directory.mkdir(parents=True, exist_ok=True)
-        pending = self._select(steps)
-        print(f"{len(pending)} of {len(steps)} steps to run, with logs in {self._directory}", flush=True)
+        if seed is not None:
+            seeded = {step.name for step in steps if SEED in "".join(step.command)}
+            self._results = {name: result for name, result in self._results.items() if name not in seeded}
+        seed = self._keep_seed(seed)
+        digests = self._compute_digests(steps)
+        pending = select_steps(steps, self._results, digests)
+        print(f"{len(pending)} of {len(steps)} steps to run with SEED={seed}. Logs: {self._directory}", flush=True)
         for step in pending:
-            self._run_step(step)
+            self._run_step(step, seed, self._compute_digests([step])[step.name])
 
         print("\nAll steps:", *(_format_result(step.name, self._results[step.name]) for step in steps), sep="\n")
         minutes = round(sum(self._results[step.name].seconds for step in steps) / 60)
-        remaining = self._select(steps)
+        remaining = select_steps(steps, self._results, self._compute_digests(steps))
+        if all(result.outcome == "passed" for result in map(self._results.get, digests)):
+            self._seed_file.unlink()
         verdict = f"has {len(remaining)} of {len(steps)} steps left" if remaining else "passed"
-        print(f"The release check {verdict}. The steps took {minutes // 60} h {minutes % 60} min.")
+        print(f"{self._title} {verdict}. The steps took {minutes // 60} h {minutes % 60} min.")
         return 1 if remaining else 0
 
-    def _select(self, steps: Sequence[Step]) -> list[Step]:
-        return select_steps(steps, self._results, {step.name: self._compute_digest(step) for step in steps})
+    def _keep_seed(self, seed: int | None) -> int:
+        """Return this seed, that of an unfinished run, or a new one, and save it."""
+        if seed is None:
+            seed = int(self._seed_file.read_text()) if self._seed_file.exists() else random.randrange(10**9)
+        self._seed_file.write_text(str(seed))
+        return seed
 
-    def _compute_digest(self, step: Step) -> str:
-        listing = _git(self._root, "ls-tree", "HEAD", "--", *step.inputs)
-        return hashlib.sha256(listing.encode()).hexdigest()[:16]
+    def _compute_digests(self, steps: Sequence[Step]) -> dict[str, str]:
+        tree = SourceTree(self._root)
+        return {
+            step.name: tree.compute_exact_digest() if step.reads_comments else tree.compute_digest(step.sources)
+            for step in steps
+        }
 
-    def _run_step(self, step: Step) -> None:
-        digest = self._compute_digest(step)
+    def _run_step(self, step: Step, seed: int, digest: str) -> None:
         stem = re.sub(r"[^\w-]+", "_", step.name)
-        command = step.command
+        command = [word.replace(SEED, str(seed)) for word in step.command]
         started = time.monotonic()
         if step.saves_progress:
-            command += ("--progress", str(self._directory / f"{stem}-{digest}.json"))
+            command += ("--progress", str(self._directory / f"{stem}-{digest}-{seed}.json"))
             previous = self._results.get(step.name)
             if previous and (previous.outcome, previous.digest) == ("interrupted", digest):
                 started -= previous.seconds
@@ -135,23 +137,6 @@ class ReleaseCheck:
         print(_format_result(name, result), flush=True)
 
 
-def _list_suite_steps(suite: Suite) -> Iterator[Step]:
-    if suite.name not in _SPLIT_SUITES:
-        yield Step(name=suite.target, command=_build_command(suite, "--strict-skips"))
-        return
-    listing = subprocess.check_output(_build_command(suite, "--collect-only"), cwd=ROOT, text=True)
-    files = sorted(set(re.findall(r"(?m)^(tests/\S+\.py)::", listing)))
-    assert files, f"make {suite.target} lists no tests:\n{listing}"
-    for file in files:
-        yield Step(
-            name=f"{suite.target} {file}", command=_build_command(suite, "--strict-skips", "--durations=5", "-s", file)
-        )
-
-
-def _build_command(suite: Suite, *options: str) -> tuple[str, ...]:
-    return ("env", f"PYTEST_ADDOPTS={shlex.join(options)}", *_MAKE, suite.target)
-
-
 def _format_result(name: str, result: Result) -> str:
     minutes, seconds = divmod(round(result.seconds), 60)
     return f"  {result.outcome:11} {minutes:3} min {seconds:02} s  {name}"
@@ -165,5 +150,5 @@ if __name__ == "__main__":
     try:
         sys.exit(main())
     except KeyboardInterrupt:
-        sys.stderr.write("Run `make release-check` again to resume.\n")
+        sys.stderr.write("Run the same command again to resume.\n")
         sys.exit(130)

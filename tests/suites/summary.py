@@ -1,4 +1,4 @@
-"""Print what CI ran, what it did not run, and why.
+"""Print what CI ran, what took longest, and what it did not run.
 
     python -m tests.suites.summary DIR [SUITE=REASON ...]
 
@@ -33,6 +33,8 @@ def print_summary(directory: Path, omitted: Mapping[str, str]) -> int:
         for message, count in skipped.items():
             skips[explain_skip(message) or f"UNEXPECTED in {suite.target}: {message}"] += count
 
+    _print_slowest(Counter({test: time for outcome in outcomes.values() for test, time in outcome["seconds"].items()}))
+
     print("Tests that were skipped:")
     for reason, count in skips.most_common():
         print(f"  {count:4}  {reason}")
@@ -41,8 +43,18 @@ def print_summary(directory: Path, omitted: Mapping[str, str]) -> int:
     print("Suites that did not run:")
     for suite, reason in missing.items():
         print(f"  {suite.target:20} {reason or 'UNEXPECTED: its stage is missing, or failed before the tests ran'}")
-    print("Only samples of test-generated, simulate, crash-matrix and fuzz ran, as part of the suites above.")
+    print("Random tests ran with fixed seeds. `make release-check` and `make test-long` run all the rest.")
     return 0 if all(missing.values()) else 1
+
+
+def _print_slowest(tests: Counter[str]) -> None:
+    files: Counter[str] = Counter()
+    for test, seconds in tests.items():
+        files[test.partition("::")[0]] += seconds
+    for title, times in (("files", files), ("tests", tests)):
+        print(f"Slowest {title}:")
+        for name, seconds in times.most_common(10):
+            print(f"  {seconds:4.0f} s  {name}")
 
 
 if __name__ == "__main__":

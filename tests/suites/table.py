@@ -18,41 +18,36 @@ class Suite:
     markers: tuple[str, ...]
     #: The groups in `programs.py` that are downloaded before the tests start.
     programs: tuple[str, ...] = ()
-    #: Why CI does not run the suite. If this is empty, CI fails unless the suite ran.
+    #: Why CI does not run the suite. If this is empty, CI fails unless the suite ran. `steps.py` gives each test of the
+    #: other suites to the release check or to the long run.
     omitted_because: str = ""
+    #: If true, the tests need no real disk and measure no speed, so they run with the settings that save CPU time.
+    is_frugal: bool = False
 
     @property
     def target(self) -> str:
         """The make target that runs the suite."""
-        return self.name if self.name in {"conformance", "soak"} else f"test-{self.name}"
+        return f"test-{self.name}"
 
 
-_UPSTREAM = "needs the real kops or upstream's agents"
-_OWN_CLUSTER = "boots a cluster of its own, and CI has time for only one"
 _SLOW = "takes too long"
 
 SUITES = (
-    Suite("compat", ("compat",)),
-    Suite("aws-trial", ("aws_trial",), ("debian-etcd",), _UPSTREAM),
-    Suite("upstream", ("upstream",), ("debian-etcd", "kubernetes"), _UPSTREAM),
-    Suite("rollout", ("rollout",), (), _OWN_CLUSTER),
-    Suite("certificates", ("certificates",), (), _OWN_CLUSTER),
-    Suite("restores", ("restores",), ("older-etcd",), _OWN_CLUSTER),
+    Suite("compat", ("compat",), is_frugal=True),
+    Suite("upstream", ("upstream",), ("debian-etcd", "kubernetes"), "needs the real kops or upstream's agents"),
     Suite("vm", ("vm",), (), "emulates whole machines, which takes too long"),
-    Suite("release", ("release",), (), "builds the release twice"),
-    Suite("sbom", ("sbom",), (), "downloads the parts of both architectures"),
-    Suite("soak", ("soak",), (), "injects random faults for as long as you choose"),
-    Suite("slow-machines", ("slow", "machine"), (), _SLOW),
+    Suite("release", ("release",), (), "builds the release twice, for both architectures"),
+    Suite("slow-machines", ("slow", "machine"), ("older-etcd",), _SLOW),
     Suite("slow", ("slow",), ("debian-etcd", "kubernetes", "patroni", "tools"), _SLOW),
     Suite("aws", ("aws",)),
-    Suite("conformance", ("conformance",)),
+    Suite("conformance", ("conformance",), is_frugal=True),
     Suite("machines", ("machine",)),
-    Suite("api-server", ("kubernetes",), ("kubernetes",)),
+    Suite("api-server", ("kubernetes",), ("kubernetes",), is_frugal=True),
     Suite("tools", ("tools",), ("tools",)),
     Suite("root", ("root",)),
-    Suite("etcd", ("etcd",), ("older-etcd",)),
-    Suite("extended", ("extended",)),
-    Suite("unit", ()),
+    Suite("etcd", ("etcd",), ("older-etcd",), is_frugal=True),
+    Suite("extended", ("extended",), is_frugal=True),
+    Suite("unit", (), is_frugal=True),
 )
 
 #: Maps a pattern for a skip's message to the reason that no target can provide what the test needs.

@@ -13,6 +13,7 @@ import pytest
 
 from tests.suites.summary import print_summary
 from tests.suites.table import SUITES, Suite, find_suite
+from tests.support.released import RELEASES
 
 ROOT = Path(__file__).resolve().parents[2]
 IN_CI = [suite for suite in SUITES if not suite.omitted_because]
@@ -47,7 +48,18 @@ def test_ci_names_exactly_the_suites_that_have_no_reason_to_be_omitted() -> None
 def test_documentation_lists_every_suite() -> None:
     page = (ROOT / "docs/design/testing.md").read_text()
 
-    assert [suite.target for suite in SUITES if f"| `make {suite.target}` |" not in page] == []
+    assert [suite.target for suite in SUITES if f"| `{suite.name}` |" not in page] == []
+
+
+def test_help_is_short_and_released_targets_still_exist() -> None:
+    released = run("git", "show", f"{RELEASES[-1]}:Makefile").stdout
+    if not released:
+        pytest.skip("the release commit is not in this clone: run `git fetch --unshallow`")
+    targets = set(re.findall(r"(?m)^([a-z-]+):.*##", released))
+    database = run("make", "--print-data-base", "--question", "help").stdout
+
+    assert targets - set(re.findall(r"(?m)^([a-z-]+):", database)) == set()
+    assert 10 <= len(re.findall(r"(?m)^  [a-z]", run("make", "help").stdout)) <= 13
 
 
 def test_only_the_ci_job_names_the_data_beside_the_repository() -> None:
@@ -62,7 +74,7 @@ def test_files_that_need_upstream_programs_have_tests_in_the_upstream_target() -
     files = run("git", "grep", "-lE", pattern, "tests/**/test_*.py").stdout.split()
 
     assert files
-    assert [name for name in files if not re.search(r"mark\.(upstream|aws_trial)", (ROOT / name).read_text())] == []
+    assert [name for name in files if not re.search(r"mark\.upstream", (ROOT / name).read_text())] == []
 
 
 def test_upstream_target_names_missing_programs_before_it_runs_anything() -> None:
@@ -106,7 +118,9 @@ def test_unexpected_skip_fails_after_the_other_tests_ran(tmp_path: Path, skip: s
     result = run_pytest(tmp_path, files, *in_worker, "--suite=unit", "-x", "--strict-skips", "--suite-reports=.")
 
     assert result.returncode == status
-    assert json.loads((tmp_path / "unit.json").read_text()) == {"passed": 1, "failed": [], "skipped": {message: 1}}
+    outcome = json.loads((tmp_path / "unit.json").read_text())
+    assert outcome.pop("seconds")["test_b.py::test_later"] > 0
+    assert outcome == {"passed": 1, "failed": [], "skipped": {message: 1}}
 
 
 def test_expected_skip_fails_if_no_test_ran(tmp_path: Path) -> None:
@@ -121,12 +135,14 @@ def test_expected_skip_fails_if_no_test_ran(tmp_path: Path) -> None:
 def test_summary_fails_if_a_suite_of_ci_is_missing_without_a_reason(tmp_path: Path, capsys) -> None:
     missing, *others = IN_CI
     for suite in others:
-        (tmp_path / f"{suite.name}.json").write_text('{"passed": 1, "failed": [], "skipped": {"TEST_OPENSTACK": 1}}')
+        outcome = {"passed": 1, "failed": [], "skipped": {"TEST_OPENSTACK": 1}, "seconds": {f"a.py::{suite.name}": 2}}
+        (tmp_path / f"{suite.name}.json").write_text(json.dumps(outcome))
 
     assert print_summary(tmp_path, {}) == 1
     assert print_summary(tmp_path, {missing.name: "has no data"}) == 0
     output = " ".join(capsys.readouterr().out.split())
     assert f"{missing.target} has no data" in output
+    assert f"Slowest files: {2 * len(others)} s a.py Slowest tests: 2 s a.py::" in output
     assert "test-upstream needs the real kops" in output
     assert f"{len(others)} a real OpenStack needs a cloud account" in output
 
