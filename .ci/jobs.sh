@@ -22,6 +22,13 @@ finish() {
   return "$status"
 }
 
+# wait_for_stage STAGE NAME: wait until a stage has ended, or the background command that runs it has exited.
+wait_for_stage() {
+  until grep -q "  $1 " "$CI_REPORTS/stages" || ! kill -0 "${running[$2]}" 2>/dev/null; do
+    sleep 1
+  done
+}
+
 stop_background_commands() {
   for name in "${!running[@]}"; do
     kill -- "-${running[$name]}" 2>/dev/null || true

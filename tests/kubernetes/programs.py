@@ -68,7 +68,8 @@ def stand_ins() -> Path:
             f"GOCACHE={scratch}",
             f"GOPATH={scratch}",
         )
-        host("env", *settings, go, "build", "-o", built, STAND_INS, timeout=600)
+        # Go compiles its standard library too, which takes much longer with inlining and debug information.
+        host("env", *settings, go, "build", "-gcflags=all=-l -dwarf=false", "-o", built, STAND_INS, timeout=600)
         shutil.rmtree(scratch)
     return built
 

@@ -14,6 +14,7 @@ from etcdmanager.etcd.client import EtcdClient
 from etcdmanager.etcd.proto import rpc_pb2
 from etcdmanager.etcd.responses import Alarm
 from tests.support.etcd_binaries import etcd_binaries
+from tests.support.go_settings import get_go_settings
 from tests.support.ports import free_port
 
 
@@ -54,7 +55,7 @@ def running_etcd(
         ],
         stdout=log,
         stderr=subprocess.STDOUT,
-        env={"PATH": "/usr/bin:/bin", **(environment or {})},
+        env={"PATH": "/usr/bin:/bin", **get_go_settings(), **(environment or {})},
     )
     try:
         _await_port(int(client.rpartition(":")[2]), process)

@@ -26,6 +26,7 @@ from agents.pki.issue import CertificateRequest, CertificateUsage, issue_certifi
 from agents.pki.keypair import Keypair, generate_rsa_key
 from tests.fakes.issued_certificates import get_test_ca, leaf
 from tests.support.etcd_server import running_etcd
+from tests.support.go_settings import get_go_settings
 from tests.support.ports import free_port
 
 PROGRAM = "KUBE_APISERVER"
@@ -82,7 +83,8 @@ def running_api_server_on(directory: Path, etcd_url: str, arguments: Sequence[st
             "--endpoint-reconciler-type=none",
             *arguments,
         ]
-        process = subprocess.Popen(argv, stdout=log, stderr=subprocess.STDOUT, env={"PATH": "/usr/bin:/bin"})
+        environment = {"PATH": "/usr/bin:/bin", **get_go_settings()}
+        process = subprocess.Popen(argv, stdout=log, stderr=subprocess.STDOUT, env=environment)
         try:
             _await_ready(directory / "kubeconfig", process)
             yield directory / "kubeconfig"

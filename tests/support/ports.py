@@ -13,8 +13,10 @@ import socket
 
 _FIRST = 20_000
 _EACH = 1_000
-_WORKERS = 10
-_WORKER = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw")) % _WORKERS
+_WORKERS = 12
+#: CI runs the suites of root beside those of another user.
+_FIRST_WORKER = _WORKERS // 2 if os.geteuid() == 0 else 0
+_WORKER = (_FIRST_WORKER + int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))) % _WORKERS
 #: Start at a random offset, because another test run on this machine uses the same range.
 _NEXT = itertools.count(random.randrange(_EACH))
 

@@ -31,7 +31,8 @@ _LINUX_NAMES = {
 
 
 def _refuse_linux_path(path: object) -> None:
-    if isinstance(path, str | os.PathLike) and str(path).startswith(("/proc", "/sys/", "/dev/shm")):
+    # The test's own directory may be in /dev/shm.
+    if isinstance(path, str | os.PathLike) and re.match(r"/proc|/sys/|/dev/shm(?!/pytest-of-)", str(path)):
         raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), path)
 
 

@@ -29,6 +29,8 @@ from tests.support.gcs import GcsServer, gcs_server
 from tests.support.s3 import S3Server, s3_server
 from tests.support.swift import SwiftServer, swift_server
 
+pytestmark = pytest.mark.extended
+
 #: Backup directories and kops secrets contain colons. The other keys have characters that users put in names.
 UNUSUAL_KEYS = (
     "2026-08-22T02:47:30Z-000977/_etcd_backup.meta",
@@ -357,7 +359,6 @@ def test_conditional_replace_accepts_version_from_read_versioned(store: Store) -
         assert store.read(key) == b"new"
 
 
-@pytest.mark.extended
 def test_exactly_one_of_sixteen_concurrent_creates_wins(open_again: Callable[[], Store]) -> None:
     for key in ("race/1", "race/2", "race/3"):
         winners = race([partial(open_again().create, key, b"from %d" % number) for number in range(16)])
@@ -366,14 +367,14 @@ def test_exactly_one_of_sixteen_concurrent_creates_wins(open_again: Callable[[],
         assert open_again().read(key) == b"from %d" % winners[0]
 
 
-@pytest.mark.extended
 def test_exactly_one_of_sixteen_concurrent_replaces_wins(open_again: Callable[[], Store]) -> None:
     version = open_again().create("race", b"start")
+    stores = [open_again() for _ in range(16)]
     for _ in range(3):
         winners = race(
             [
-                partial(open_again().replace_if_unchanged, "race", b"%d after %s" % (number, version.encode()), version)
-                for number in range(16)
+                partial(store.replace_if_unchanged, "race", b"%d after %s" % (number, version.encode()), version)
+                for number, store in enumerate(stores)
             ]
         )
 
@@ -399,7 +400,6 @@ def race(attempts: list[Callable[[], object]]) -> list[int]:
         return [number for number in pool.map(run, range(len(attempts))) if number is not None]
 
 
-@pytest.mark.extended
 def test_concurrent_conditional_increments_are_never_lost(open_again: Callable[[], Store]) -> None:
     open_again().create("counter", b"0")
 
@@ -422,7 +422,6 @@ def test_concurrent_conditional_increments_are_never_lost(open_again: Callable[[
     assert open_again().read("counter").split()[0] == b"24"
 
 
-@pytest.mark.extended
 def test_concurrent_readers_never_see_partial_write(open_again: Callable[[], Store]) -> None:
     contents = [bytes([letter]) * 200_000 for letter in b"ab"]
     open_again().write("a", contents[0])
@@ -472,13 +471,13 @@ def test_streaming_write_propagates_error_from_its_input_unchanged(store: Store,
         store.write("backup", chunks())
 
 
-@pytest.mark.extended
 def test_large_blob_is_streamed_without_buffering_in_memory(open_again: Callable[[], Store]) -> None:
     store = open_again()
     chunk = bytes(range(256)) * 4096  # 1 MiB
     total = 96
     digest = hashlib.sha256(chunk * total).hexdigest()
-    tracemalloc.start()
+    if store.url.startswith("file://"):  # The other stores' servers run in this process, so their memory would count.
+        tracemalloc.start()
     try:
         store.write("big", (chunk for _ in range(total)))
         received = hashlib.sha256()
@@ -492,8 +491,7 @@ def test_large_blob_is_streamed_without_buffering_in_memory(open_again: Callable
 
     assert size == total << 20
     assert received.hexdigest() == digest
-    if store.url.startswith("file://"):  # the other stores' servers run in this process, so their memory counts too
-        assert peak < 8 << 20
+    assert peak < 8 << 20
 
 
 def test_readability_check_passes_for_a_blob_and_fails_for_a_missing_one(store: Store) -> None:

@@ -14,6 +14,7 @@ import pytest
 from agents.exit_codes import ExitCode
 from etcdmanager.stored.deltas.point_in_time import RestorePointFinder
 from tests.support.etcd_binaries import etcd_binaries
+from tests.support.forks import run_process
 from tests.support.managers import ManagerGroup, manager_group
 
 pytestmark = [pytest.mark.etcd, pytest.mark.slow]
@@ -23,7 +24,7 @@ CLUSTER = "store"
 
 async def run_etcd_manager(group: ManagerGroup, *words: str) -> subprocess.CompletedProcess[str]:
     argv = [sys.executable, "-m", "etcdmanager.cli", *words, "--backup-store", group.store_url, "--name", CLUSTER]
-    return await asyncio.to_thread(subprocess.run, argv, capture_output=True, text=True, check=False)
+    return await asyncio.to_thread(run_process, argv)
 
 
 async def read_test_value(group: ManagerGroup) -> bytes:

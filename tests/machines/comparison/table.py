@@ -3,6 +3,10 @@
 Every specification passes kops' validation (pkg/apis/kops/validation). The comments describe upstream's executor and
 tasks (upup/pkg/fi/executor.go, upup/pkg/fi/nodeup). Two situations must not share a boot if the handling of one could
 hide the other, so each way of making the kubelet wait for nodeup has a boot of its own.
+
+Each row states upstream's outcome, and has evidence that the situation occurred: a command that must succeed with both
+programs, or a line of upstream's log. Rows in which upstream starts no kubelet are booted only with upstream, to show
+when that changes. Boot a new row with upstream first.
 """
 
 from __future__ import annotations

@@ -1,6 +1,9 @@
 """If upstream's nodeup starts the kubelet and containerd, ours does too. If its unit ends, so does ours.
 
 Each row of `table.py` is one test for each program. A boot contains only the selected rows, so `-k` isolates a row.
+The tests need only `nodeup` in KOPS_PROGRAMS.
+
+    pytest --suite upstream tests/machines/comparison -k 'our_nodeup and two_packages_conflict'
 """
 
 from __future__ import annotations

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from itertools import islice
+
 import pytest
 
 from agents.errors import SpecError
@@ -9,6 +11,7 @@ from nodeup.engine.graph import build_graph
 from nodeup.planners import plan
 from nodeup.planners.context import Profile
 from tests.nodeup.planners.node_matrix import iter_nodes
+from tests.support.examples import PROFILE, QUICK
 
 DISTRIBUTIONS = (
     ("almalinux", "9.4"), ("amzn", "2"), ("amzn", "2023"), ("centos", "9"), ("centos", "10"), ("cos", "117"),
@@ -19,9 +22,13 @@ DISTRIBUTIONS = (
 
 
 @pytest.mark.extended
+@pytest.mark.generated
 @pytest.mark.parametrize("distribution", DISTRIBUTIONS, ids="-".join)
 def test_supported_combinations_are_planned_and_unsupported_ipv6_is_rejected(distribution: tuple[str, str]) -> None:
-    for context, is_supported in iter_nodes(distribution):
+    # In the small sample, the distributions take turns, so each node is still planned for five of them.
+    stride = 4 if PROFILE == QUICK else 1
+    first = DISTRIBUTIONS.index(distribution) % stride
+    for context, is_supported in islice(iter_nodes(distribution), first, None, stride):
         for profile in Profile:
             if is_supported:
                 resources = plan(context.spec, context.facts, profile)

@@ -20,9 +20,12 @@ from nodeup.resources.package import PackageSet
 from tests.fakes.host import FakeHost
 from tests.fakes.run_context import run_context
 
-pytestmark = pytest.mark.skipif(
-    shutil.which("apt-get") is None or shutil.which("dpkg-deb") is None, reason="needs dpkg and apt"
-)
+pytestmark = [
+    pytest.mark.extended,
+    pytest.mark.skipif(
+        shutil.which("apt-get") is None or shutil.which("dpkg-deb") is None, reason="needs dpkg and apt"
+    ),
+]
 
 DESIRED = PackageSet(names=("chrony", "iptables"))
 DEPENDENCIES = {"library": "", "chrony": "Depends: library\n", "iptables": "", "unrelated": ""}
@@ -153,7 +156,6 @@ def test_needrestart_hook_is_suspended_so_that_it_cannot_restart_nodeup(machine:
 
 
 @pytest.mark.parametrize("script", ["chrony.preinst", "unrelated.preinst", "library.preinst", "library.postinst"])
-@pytest.mark.extended
 def test_interrupted_installation_is_finished(machine: AptSandboxHost, script: str) -> None:
     machine.run_dpkg("--install", "chrony", "unrelated", "library", killed_in=script)
     begun = machine.read_states()
@@ -164,7 +166,6 @@ def test_interrupted_installation_is_finished(machine: AptSandboxHost, script: s
 
 
 @pytest.mark.parametrize("script", ["prerm", "preinst", "postrm", "postinst"])
-@pytest.mark.extended
 def test_interrupted_upgrade_of_dependency_is_finished(machine: AptSandboxHost, script: str) -> None:
     machine.run_dpkg("--install", *DEPENDENCIES)
     machine.run_dpkg("--install", "library", killed_in=f"library.{script}")
@@ -176,7 +177,6 @@ def test_interrupted_upgrade_of_dependency_is_finished(machine: AptSandboxHost, 
 
 @pytest.mark.parametrize("script", ["prerm", "postrm"])
 @pytest.mark.parametrize(("name", "state"), [("chrony", "ii"), ("unrelated", "rc")])
-@pytest.mark.extended
 def test_half_removed_package_returns_if_needed(machine: AptSandboxHost, name: str, state: str, script: str) -> None:
     machine.run_dpkg("--install", *DEPENDENCIES)
     machine.run_dpkg("--remove", name, killed_in=f"{name}.{script}")
@@ -186,7 +186,6 @@ def test_half_removed_package_returns_if_needed(machine: AptSandboxHost, name: s
     assert machine.read_states()[name] == state
 
 
-@pytest.mark.extended
 def test_unrelated_package_that_cannot_be_configured_blocks_nothing(machine: AptSandboxHost) -> None:
     machine.run_dpkg("--unpack", "unrelated")
     (machine.directory / "unrelated.postinst").write_text("exit 1")
@@ -198,7 +197,6 @@ def test_unrelated_package_that_cannot_be_configured_blocks_nothing(machine: Apt
 
 
 @pytest.mark.parametrize("script", ["", "local.preinst"], ids=["no dependency", "no archive"])
-@pytest.mark.extended
 def test_package_that_cannot_be_repaired_is_reported_and_not_removed(machine: AptSandboxHost, script: str) -> None:
     machine.build_package("local", "Depends: unavailable\n")
     machine.run_dpkg("--unpack", "local", killed_in=script)
@@ -210,7 +208,6 @@ def test_package_that_cannot_be_repaired_is_reported_and_not_removed(machine: Ap
 
 
 @pytest.mark.parametrize("script", ["", "chrony.preinst", "library.preinst", "library.postinst"])
-@pytest.mark.extended
 def test_bundle_finishes_interrupted_installation_without_a_repository(machine: AptSandboxHost, script: str) -> None:
     machine.run_dpkg("--install", "chrony", "library", killed_in=script)
 
@@ -219,7 +216,6 @@ def test_bundle_finishes_interrupted_installation_without_a_repository(machine: 
     assert machine.read_states() == dict.fromkeys(DEPENDENCIES, "ii")
 
 
-@pytest.mark.extended
 def test_repair_keeps_the_operators_hold(machine: AptSandboxHost) -> None:
     machine.run_dpkg("--install", *DEPENDENCIES)
     machine.run_dpkg("--install", "unrelated", killed_in="unrelated.preinst")
