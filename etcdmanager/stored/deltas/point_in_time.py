@@ -489,10 +489,10 @@ def _parse_date_time(text: str, option: str, *, assume_utc: bool) -> datetime:
         bare = _UTC.sub("", text)
         try:
             parsed = datetime.fromisoformat(_OFFSET.sub(r"\1", bare))
-        except ValueError:
+            if parsed.tzinfo is not None:
+                return parsed.astimezone(UTC)
+        except (ValueError, OverflowError):
             raise error from None
-        if parsed.tzinfo is not None:
-            return parsed.astimezone(UTC)
         if assume_utc:
             return parsed.replace(tzinfo=UTC)
         if ":" not in bare:

@@ -359,6 +359,7 @@ def test_parse_restore_point_accepts_revision_timestamp_or_age(text: str, point:
             id="time without a zone",
         ),
         pytest.param("2026-08-22", "expected a timestamp such as", id="a day"),
+        pytest.param("9999-12-31T23:59:59-14:00", "out of range", id="after the year 9999 in UTC"),
         pytest.param(
             "yesterday", "expected a timestamp (2026-08-22T02:47:30Z), an age (15m) or a revision", id="a word"
         ),
