@@ -109,6 +109,8 @@ def _show_status(arguments: argparse.Namespace) -> ExitCode:
 
 
 def _show_volumes(arguments: argparse.Namespace) -> ExitCode:
+    from agents.host.local import LocalHost
+    from protokube._grace_period.output import WAITING_COLUMNS, list_waiting_rows
     from protokube.output import CLOUD_COLUMNS, COLUMNS, format_cloud_rows, format_volume_row, inspect_volumes
 
     reports = inspect_volumes(_load_config(arguments))
@@ -117,12 +119,11 @@ def _show_volumes(arguments: argparse.Namespace) -> ExitCode:
     text = format_table(COLUMNS, rows, right=("SIZE", "USED"))
     if cloud_table_rows:
         text += f"\n\n{format_table(CLOUD_COLUMNS, cloud_table_rows)}"
-    print_result(
-        get_common_options(arguments),
-        "Volumes",
-        {"items": _rows_to_items(COLUMNS, rows), "cloud": _rows_to_items(CLOUD_COLUMNS, cloud_table_rows)},
-        text,
-    )
+    document = {"items": _rows_to_items(COLUMNS, rows), "cloud": _rows_to_items(CLOUD_COLUMNS, cloud_table_rows)}
+    if waiting_rows := list_waiting_rows(LocalHost()):
+        text += f"\n\nDisks of deleted claims:\n{format_table(WAITING_COLUMNS, waiting_rows, right=('SIZE',))}"
+        document["waiting"] = _rows_to_items(WAITING_COLUMNS, waiting_rows)
+    print_result(get_common_options(arguments), "Volumes", document, text)
     return ExitCode.OK
 
 

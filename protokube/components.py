@@ -37,6 +37,10 @@ def build_components(
         from protokube.fast_recovery.component import FastRecoveryComponent
 
         components.append(FastRecoveryComponent(host, clock, environment))
+    if config.certificates is not None and config.role == "ControlPlane" and config.node_name:
+        from protokube._grace_period.component import GracePeriodComponent
+
+        components.append(GracePeriodComponent(config.node_name, host, clock))
     if config.node_name and (config.certificates is not None or config.rollout.enabled or config.health.enabled):
         components.extend(_build_node_components(config, host, clock, environment))
     return tuple(components)

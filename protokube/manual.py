@@ -35,7 +35,7 @@ EXAMPLES: Mapping[str, str] = MappingProxyType(
         protokube status --json
         """,
         "volumes": """
-        # Show the etcd volumes as the cloud and the kernel report them
+        # Show the etcd volumes as the cloud and the kernel report them, and the disks of deleted claims
         protokube volumes
         """,
         "addons": """

@@ -37,8 +37,8 @@ ORDER = {
     "nodeup/cluster": "grouping etcd_manager_cli kops_base_url _spec_part rollout removal rotation preflight",
     "protokube": """
         spec certificates instance_lock background component peers
-        addons balancer hosts marker renewal fast_recovery watch restores rollout health volumes components
-        peer_controller status loop output doctor manual cli
+        addons balancer hosts marker renewal fast_recovery watch restores _grace_period rollout health volumes
+        components peer_controller status loop output doctor manual cli
         """,
 }
 #: The compatibility code is outside the layering.

@@ -26,6 +26,7 @@ from agents.codec.documents import dump_yaml, load_json, load_yaml, load_yaml_al
 from agents.errors import SpecError
 from agents.host import hosts_file
 from agents.host.distribution import parse_os_release
+from agents.kube._grace_period import parse_deadline, parse_period
 from agents.kube.access import read_kubeconfig_access
 from agents.pki.keypair import Keypair, load_private_key
 from agents.pki.keyset import Keyset
@@ -482,6 +483,8 @@ PARSERS: Mapping[str, ParserCase] = {
     "os-release": make_text_parser(parse_os_release, OS_RELEASE),
     "asset": make_text_parser(parse_source, f"{'a0' * 32}@https://a.example.com/kubelet,https://b.example.com/kubelet"),
     "moment": make_text_parser(lambda text: parse_restore_point(text, now=NOW), "2026-11-20T11:59:30Z"),
+    "grace period": make_text_parser(parse_period, "7d"),
+    "deadline of a volume": make_text_parser(parse_deadline, "2026-11-20T11:59:30Z"),
     "addons' channel": make_store_parser(
         lambda content: parse_channel(content, SOURCE_NAME), "addons/bootstrap-channel"
     ),

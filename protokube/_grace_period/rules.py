@@ -1,0 +1,213 @@
+"""Decide what happens to one volume. No I/O.
+
+Invariant 1: no action sets the policy Delete or deletes anything. `Expire` only lets the provisioner do what it would
+have done when the claim was deleted, and the provisioner still obeys the user's policy.
+
+Invariant 2: a released volume is handed back only after monotonic clocks have measured its whole period, since the
+deletion of its last claim and since the last restore, or if its user asks for that.
+
+Each patch is conditional on the version that was judged, so neither invariant depends on having a single leader.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Mapping
+from contextlib import suppress
+from dataclasses import dataclass
+from datetime import datetime, timedelta
+from typing import assert_never
+
+from agents.errors import SpecError
+from agents.kube._grace_period import (
+    COUNTDOWN,
+    ERASE_AFTER,
+    ERASE_NOW,
+    HELD_PREFIX,
+    KEEP_DELETED_FOR,
+    MIGRATED_TO,
+    PROTECTED,
+    PROVISIONED_BY,
+    STATE_LABEL,
+    WAITING,
+    hand_back,
+    parse_deadline,
+    parse_period,
+)
+from agents.kube.api import Document
+from agents.values.timestamps import format_timestamp
+from protokube._grace_period.volume import Countdown, Volume, format_countdown
+from protokube.restores._revisions import is_restore
+
+#: A change of leader loses the time since the last saved countdown, which delays the erasure by at most this much.
+_MAX_SAVE_INTERVAL_SECONDS = 3600
+_MIN_SAVES_PER_PERIOD = 10
+#: Keeps every deadline within the range of `datetime`.
+_MAX_PERIOD_SECONDS = 1000 * 365 * 86400
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ClusterView:
+    """The facts that are the same for all volumes."""
+
+    #: The grace period of each existing StorageClass, or "" if it has none.
+    settings: Mapping[str, str]
+    revision: int
+    #: The first revision after the last restore that this process has noticed, or 0.
+    restored_at: int = 0
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Hold:
+    """Keep a volume that has a claim from its provisioner. An ephemeral volume is exempt."""
+
+    setting: str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class HandBack:
+    """Remove the marks from a volume that its provisioner would not erase now."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Wait:
+    """Start or save the countdown of a released volume. A volume whose claim exists is exempt."""
+
+    countdown: Countdown
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Pause:
+    """Keep a released volume until its user corrects a setting."""
+
+    cause: str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Retain:
+    """Give up a released volume for good, because its user has given the disk to another volume."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Expire:
+    """Let the provisioner erase a released volume. A volume that a claim wants is exempt."""
+
+
+Action = Hold | HandBack | Wait | Pause | Retain | Expire
+
+
+def decide(
+    volume: Volume, cluster: ClusterView, *, now: datetime, unsaved_seconds: float, is_disk_shared: bool
+) -> Action | None:
+    """Return the action for a volume, or None if it needs none.
+
+    `unsaved_seconds` is the monotonic time since this process first saw the volume's present countdown. A disk is
+    shared if another PersistentVolume has it too.
+    """
+    setting = cluster.settings.get(volume.storage_class)
+    if volume.policy != "Delete":
+        return HandBack() if volume.is_held or volume.state else None
+    if not volume.is_held:
+        return _decide_unheld(volume, setting)
+    if volume.is_released:
+        return Retain() if is_disk_shared else _decide_released(volume, cluster, now, unsaved_seconds)
+    if volume.phase not in {"Bound", "Available"}:
+        return None
+    # A class that is missing may have been deleted in the same accident as the claims.
+    return HandBack() if setting == "" else Hold(setting=setting or volume.marks.get(KEEP_DELETED_FOR, ""))
+
+
+def build_patch(volume: Volume, action: Action) -> Document | None:
+    """Return the conditional merge patch for an action, or None if the volume needs no change."""
+    state, marks = _choose_marks(volume, action)
+    annotations = {name: value for name, value in marks.items() if volume.marks.get(name) != value}
+    if not annotations and state == volume.state:
+        return None
+    metadata = {"resourceVersion": volume.version, "annotations": annotations, "labels": {STATE_LABEL: state or None}}
+    spec = {"spec": {"persistentVolumeReclaimPolicy": "Retain"}} if isinstance(action, Retain) else {}
+    return {"metadata": metadata, **spec}
+
+
+def _decide_unheld(volume: Volume, setting: str | None) -> Action | None:
+    """The provisioner may already be erasing a released volume, so a hold on that would be a false promise."""
+    if setting and volume.phase == "Bound" and volume.has_provisioner:
+        return Hold(setting=setting)
+    return HandBack() if volume.state else None
+
+
+def _decide_released(volume: Volume, cluster: ClusterView, now: datetime, unsaved_seconds: float) -> Action | None:
+    saved = volume.countdown
+    is_void = saved is not None and _is_void(saved, volume, cluster)
+    if volume.marks.get(ERASE_AFTER, "").strip().lower() == ERASE_NOW and not is_void:
+        return Expire()
+    try:
+        period = min(max(_choose_period(volume, cluster), _extend_period(volume, now)), _MAX_PERIOD_SECONDS)
+    except SpecError as error:
+        return Pause(cause=str(error))
+
+    elapsed = 0
+    if saved is not None and not is_void:
+        elapsed = saved.elapsed_seconds + math.floor(unsaved_seconds)
+        if elapsed >= period:
+            return Expire()
+        is_published = volume.state == WAITING and volume.marks.get(ERASE_AFTER) == format_timestamp(saved.deadline)
+        is_recent = unsaved_seconds < min(period / _MIN_SAVES_PER_PERIOD, _MAX_SAVE_INTERVAL_SECONDS)
+        if is_published and is_recent and period == saved.period_seconds:
+            return None
+    countdown = Countdown(
+        claim_uid=volume.claim_uid,
+        period_seconds=period,
+        elapsed_seconds=elapsed,
+        deadline=now.replace(microsecond=0) + timedelta(seconds=period - elapsed),
+        revision=cluster.revision,
+    )
+    return Wait(countdown=countdown)
+
+
+def _is_void(countdown: Countdown, volume: Volume, cluster: ClusterView) -> bool:
+    """A restore can bring back an old countdown of a volume that was in use until the restore."""
+    is_restored = countdown.revision < cluster.restored_at or is_restore(countdown.revision, cluster.revision)
+    return is_restored or countdown.claim_uid != volume.claim_uid
+
+
+def _choose_period(volume: Volume, cluster: ClusterView) -> int:
+    """Return the longer of the periods that the class has now, and had when the claim was deleted."""
+    copy = volume.marks.get(KEEP_DELETED_FOR, "")
+    try:
+        period = parse_period(cluster.settings.get(volume.storage_class) or copy)
+    except SpecError as error:
+        raise SpecError(f"invalid {KEEP_DELETED_FOR}: {error}") from error
+    with suppress(SpecError):  # The class has been corrected since.
+        period = max(period, parse_period(copy))
+    return math.ceil(period.total_seconds())
+
+
+def _extend_period(volume: Volume, now: datetime) -> int:
+    """Return the period that has been promised, plus the time by which the user has postponed the deadline."""
+    saved = volume.countdown
+    if saved is not None and saved.claim_uid != volume.claim_uid:
+        return 0
+    promised, published = (saved.period_seconds, saved.deadline) if saved else (0, now)
+    text = volume.marks.get(ERASE_AFTER, ERASE_NOW)
+    try:
+        requested = published if text.strip().lower() == ERASE_NOW else parse_deadline(text)
+    except SpecError as error:
+        raise SpecError(f"invalid {ERASE_AFTER}: {error}") from error
+    return promised + max(0, math.ceil((requested - published).total_seconds()))
+
+
+def _choose_marks(volume: Volume, action: Action) -> tuple[str, Mapping[str, str | None]]:
+    """Return the label and the annotations after an action. None removes an annotation."""
+    own = hand_back(volume.marks)
+    match action:
+        case Hold(setting=setting):
+            # The controller manager adds MIGRATED_TO again after the volume is handed back.
+            held = {PROVISIONED_BY: HELD_PREFIX + (own[PROVISIONED_BY] or ""), MIGRATED_TO: None}
+            return PROTECTED, {**own, **held, KEEP_DELETED_FOR: setting}
+        case Wait(countdown=countdown):
+            return WAITING, {ERASE_AFTER: format_timestamp(countdown.deadline), COUNTDOWN: format_countdown(countdown)}
+        case Pause():
+            return WAITING, {}
+        case HandBack() | Retain() | Expire():
+            return "", own
+    assert_never(action)
