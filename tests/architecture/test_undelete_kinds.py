@@ -14,8 +14,8 @@ from etcdmanager.object_history.undelete._handler import ANY_CUSTOM, Handler
 from etcdmanager.object_history.undelete._kinds import load_handlers
 from tests.architecture.packages import ROOT
 
-#: `model` defines how namespaces and CRDs contain objects. `_endangered` is the rescue of volumes before the search.
-EXEMPT = {"model.py", "_endangered.py"}
+#: `model` defines how namespaces and CRDs contain objects. The others rescue volumes before any step runs.
+EXEMPT = {"model.py", "_endangered.py", "_volumes.py"}
 KIND_NAMES = {"NAMESPACES", "DEFINITIONS", "CLAIMS", "VOLUMES", "TOKEN_SECRET", "is_custom_resource"}
 TYPE_FIELDS = (".resource", ".qualified_resource", "['kind']")
 

@@ -45,6 +45,7 @@ from etcdmanager.object_history.apiserver.decoder import ObjectDecoder
 from etcdmanager.object_history.apiserver.locate import ApiServerOptions
 from etcdmanager.object_history.timeline.timeline import parse_bound
 from etcdmanager.object_history.undelete import report
+from etcdmanager.object_history.undelete._report_disks import describe_revived_volumes
 from etcdmanager.object_history.undelete.client import ParallelClient
 from etcdmanager.object_history.undelete.export import plan_export, write_manifests
 from etcdmanager.object_history.undelete.operation import Proposal, Result, Undelete
@@ -276,6 +277,7 @@ def _build_document(target: Target, proposal: Proposal) -> dict[str, object]:
         **target.identity_fields,
         **report.build_plan_document(proposal.found, proposal.plan, proposal.stuck),
         **report.build_rescue_document(proposal.volumes, proposal.survivors),
+        "volumesToRevive": [key.name for key in proposal.revived],
         "pinnedOptions": proposal.found.pinned_options,
         "routineDeletions": [{"object": str(key), "namespace": key.namespace} for key in proposal.found.routine],
     }
@@ -310,9 +312,10 @@ def _build_command_plan(target: Target, proposal: Proposal, *, will_finish: bool
         + _format_period(proposal)
         + report.format_stuck_deletions(proposal.stuck, will_finish=will_finish)
         + report.format_rescue_plan(proposal.volumes, proposal.survivors)
+        + describe_revived_volumes(proposal.revived, is_done=False)
         + (f"\n\nThis plan is refused: {refused}\nhint: {refused.hint}" if refused else ""),
         refused=refused,
-        is_empty=not proposal.plan.steps and refused is None,
+        is_empty=not (proposal.plan.steps or proposal.revived) and refused is None,
         confirm_options=proposal.found.pinned_options,
     )
 
@@ -325,6 +328,7 @@ def _print_result(options: CommonOptions, target: Target, result: Result) -> Non
         _build_document(target, executed) | report.build_result_document(result.outcomes, result.undo_revision),
         (f"{period.lstrip()}\n" if (period := _format_period(executed, is_done=True)) else "")
         + report.format_rescue_result(executed.volumes, executed.survivors)
+        + describe_revived_volumes(executed.revived, is_done=True)
         + report.format_result(executed.found, executed.plan, result.outcomes, result.undo_revision),
     )
 

@@ -12,7 +12,7 @@ from agents.errors import NotFoundError, TransientError, none_on_error
 from agents.kube.resources import ApiDiscovery, ApiResource
 from etcdmanager.object_history.objects.names import ObjectKey
 from etcdmanager.object_history.undelete._field_managers import update_for_managers
-from etcdmanager.object_history.undelete._volumes import RETAIN_PATCH, is_retained
+from etcdmanager.object_history.undelete._volumes import RETAIN_PATCH, is_retained, keeps_data
 from etcdmanager.object_history.undelete.client import ParallelClient, object_path
 from etcdmanager.object_history.undelete.model import (
     CLAIMS,
@@ -38,7 +38,7 @@ def find_endangered_volumes(
         volume
         for volume in client.call(lambda api: list(api.iter_objects("/api/v1/persistentvolumes")))
         if get_field(volume, "status", "phase") == "Bound" and get_field(volume, "spec", "claimRef")
-        if not is_retained(volume)
+        if not keeps_data(volume)
     ]
     ancestry = _Ancestry(client)
 

@@ -23,7 +23,8 @@ def describe_left_volume(left: LeftVolume) -> str:
     """Return a line that names the volume and the way to get its data back."""
     command = format_command([left.claim], "--at", str(left.revision))
     first = "check and delete the new claim, then " if left.has_new_claim else ""
-    return f"{left.volume} has the data of {left.claim}; to use it, {first}run: {command}"
+    until = f" until {left.erase_after}" if left.erase_after else ""
+    return f"{left.volume} has the data of {left.claim}{until}; to use it, {first}run: {command}"
 
 
 def list_undo_commands(replaced: Iterable[ObjectKey], revision: int) -> list[str]:

@@ -18,7 +18,7 @@ from etcdmanager.object_history.undelete._terminating import (
     is_gone,
     list_possible_dependents,
 )
-from etcdmanager.object_history.undelete._volumes import assume_retained
+from etcdmanager.object_history.undelete._volumes import assume_retained, assume_revived, list_revivable_volumes
 from etcdmanager.object_history.undelete.client import ParallelClient, object_path
 from etcdmanager.object_history.undelete.model import Action, Candidate, Document, LiveObjects, Plan, get_uid
 
@@ -33,6 +33,8 @@ class Survey:
     plan: Plan
     #: The volumes that the deletion is about to erase.
     endangered: Sequence[ObjectKey]
+    #: The terminating volumes that the plan needs intact. `live` already shows them so.
+    revivable: Sequence[ObjectKey] = ()
 
     @property
     def blocking(self) -> Mapping[ObjectKey, Document]:
@@ -53,10 +55,12 @@ class Survey:
 def take_survey(client: ParallelClient, candidates: Sequence[Candidate]) -> Survey:
     """Read the candidates and their volumes."""
     live = read_live_objects(client, candidates)
+    revivable = list_revivable_volumes(live)
+    live = assume_revived(live, revivable)
     plan = build_plan(candidates, live)
     missing = {step.key for step in plan.steps if step.action is Action.CREATE}
     endangered = find_endangered_volumes(client, lambda key, _: key in missing)
-    return Survey(candidates=candidates, live=live, plan=plan, endangered=endangered)
+    return Survey(candidates=candidates, live=live, plan=plan, endangered=endangered, revivable=revivable)
 
 
 def wait_for_deletions(client: ParallelClient, blocking: Mapping[ObjectKey, Document], wait: timedelta) -> None:

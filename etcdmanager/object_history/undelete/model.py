@@ -172,6 +172,8 @@ class Step:
     status: Document | None = None
     #: The live object that the step overwrites, or None unless the action is REPLACE.
     replaces: Document | None = None
+    #: For a claim, its old volume if Kubernetes erases the disk or has done so. Only the name may be known.
+    erased_volume: Document | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -184,6 +186,8 @@ class LeftVolume:
     revision: int
     #: True if another claim has taken the name.
     has_new_claim: bool
+    #: The end of the volume's grace period, or "" if it has none.
+    erase_after: str = ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

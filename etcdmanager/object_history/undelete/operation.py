@@ -12,6 +12,7 @@ from etcdmanager.object_history.objects.names import ObjectKey
 from etcdmanager.object_history.undelete import report
 from etcdmanager.object_history.undelete._endangered import find_endangered_volumes, retain_volumes
 from etcdmanager.object_history.undelete._executor import Executor, Outcome
+from etcdmanager.object_history.undelete._held_volumes import find_expiring_volumes, postpone_erasure, revive_volumes
 from etcdmanager.object_history.undelete._helm_revisions import find_rollback_refusal, omit_rolled_back_records
 from etcdmanager.object_history.undelete._live import read_live_objects, read_release_histories
 from etcdmanager.object_history.undelete._plan import build_plan
@@ -46,6 +47,8 @@ class Proposal:
     survivors: Sequence[Survivor] = ()
     #: The reason why the plan cannot be executed, or None if it can.
     refused: RefusedError | None = None
+    #: The terminating volumes in their grace period that are replaced with intact copies.
+    revived: Sequence[ObjectKey] = ()
 
     @property
     def is_incomplete(self) -> bool:
@@ -93,7 +96,7 @@ class Undelete:
         self._retained: list[ObjectKey] = []
 
     def propose(self, *, has_consent: bool, is_plan_only: bool) -> Proposal:
-        """Find the objects and plan their return. Nothing is changed, except that consent retains volumes at once."""
+        """Find the objects and plan their return. Nothing is changed, except that consent saves volumes at once."""
         self._rescue_before_search(has_consent=has_consent)
         found = self._history.search(self._request, self._client)
         self._history.require_same_cluster(self._client, found)
@@ -111,6 +114,8 @@ class Undelete:
         """Execute a proposal as it applies now, because any amount of time may have passed at the prompt."""
         client = self._client
         found = proposal.found
+        bound = {step.key for step in proposal.plan.steps if step.volume}
+        postpone_erasure(client, find_expiring_volumes(client, bound.__contains__))
         survey = take_survey(client, list_candidates(self._request, found))
         if survey.endangered:
             self._retain(survey.endangered)
@@ -131,23 +136,26 @@ class Undelete:
         self._record_event(f"{subject}: started to recreate {report.count_objects(len(plan.steps))}{forced}{undo}")
         if current.volumes:
             self._retain(current.volumes)
+        revive_volumes(client, current.revived)
         if current.stuck or current.survivors:
             plan = self._clear_obstacles(current, survey)
             require_same_replacements(current.plan, plan)
-        executed = Proposal(
-            found=found, plan=plan, stuck=current.stuck, volumes=self._retained, survivors=current.survivors
-        )
+        executed = replace(current, plan=plan, volumes=self._retained)
         return Result(executed=executed, outcomes=self._run(plan, subject), undo_revision=undo_revision)
 
     def _rescue_before_search(self, *, has_consent: bool) -> None:
-        """Retain endangered volumes, or warn about them if there is no consent yet. They may not outlast the search."""
-        if not (volumes := find_endangered_volumes(self._client, self._is_selected)):
+        """Save the volumes that may not outlast the search, or warn about them if there is no consent yet."""
+        endangered = find_endangered_volumes(self._client, self._is_selected)
+        if not has_consent:
+            if endangered:
+                log.warning("%s", report.format_endangered_volumes(endangered))
             return
-        if has_consent:
+        expiring = find_expiring_volumes(self._client, lambda claim: self._is_selected(claim, None))
+        if endangered or expiring:
             self._history.require_same_cluster(self._client)
-            self._retain(volumes)
-        else:
-            log.warning("%s", report.format_endangered_volumes(volumes))
+        if endangered:
+            self._retain(endangered)
+        postpone_erasure(self._client, expiring)
 
     def _is_selected(self, key: ObjectKey, terminating: Document | None) -> bool:
         """The labels of an object that is gone are unknown until the search has read them."""
@@ -194,7 +202,13 @@ class Undelete:
         # A refused plan saves nothing, so it must not promise that.
         plan, survivors = (survey.plan, []) if refused else (survey.predict_plan(stuck, survivors), survivors)
         return Proposal(
-            found=found, plan=plan, stuck=stuck, volumes=survey.endangered, survivors=survivors, refused=refused
+            found=found,
+            plan=plan,
+            stuck=stuck,
+            volumes=survey.endangered,
+            survivors=survivors,
+            refused=refused,
+            revived=survey.revivable,
         )
 
     def _require_recorded(self, plan: Plan) -> int:

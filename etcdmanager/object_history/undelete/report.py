@@ -12,6 +12,7 @@ from agents.values._counts import count_of
 from etcdmanager.object_history.objects.names import ObjectKey
 from etcdmanager.object_history.undelete._executor import Outcome
 from etcdmanager.object_history.undelete._kinds import handler_for
+from etcdmanager.object_history.undelete._report_disks import describe_erased_disks
 from etcdmanager.object_history.undelete._report_existing import (
     describe_left_volume,
     format_diff,
@@ -71,10 +72,11 @@ def build_plan_document(found: SearchResult, plan: Plan, stuck: Sequence[StuckDe
 
 def format_plan(found: SearchResult, plan: Plan) -> str:
     """Return the plan as text."""
-    lines = [
+    lines = list(describe_erased_disks(plan))
+    lines += (
         f"The deletion of {_label(each.key)} began at {format_time(each.time)} (revision {each.revision})."
         for each in found.deletions[:_MAX_LISTED]
-    ]
+    )
     lines += (
         f"Objects are read as of revision {each.revision} ({format_time(each.time)})."
         if each.revision
@@ -201,7 +203,7 @@ def format_result(found: SearchResult, plan: Plan, outcomes: Collection[Outcome]
     if len(succeeded) < len(outcomes):
         lines.append("Fix the causes, and run the same command again. It continues with the missing objects.")
         lines += [f"Add {' '.join(found.pinned_options)} to select the same objects."] if found.pinned_options else []
-    return "\n".join(lines[1:])
+    return "\n".join((*describe_erased_disks(plan), *lines[1:]))
 
 
 def summarize_result(outcomes: Collection[Outcome]) -> str:

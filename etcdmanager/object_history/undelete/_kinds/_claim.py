@@ -1,4 +1,4 @@
-"""A PersistentVolumeClaim gets its old volume back if that volume was retained.
+"""A PersistentVolumeClaim gets its old volume back if that volume was retained or is in its grace period.
 
 A claim that is created with `spec.volumeName` is ignored by provisioners. Its Released volume still refers to the old
 claim's UID, so no other claim can bind it. Replacing that UID with the new one binds the two, and the volume is never
@@ -14,7 +14,7 @@ from agents.errors import RefusedError
 from etcdmanager.object_history.objects.names import ObjectKey
 from etcdmanager.object_history.undelete._field_managers import update_for_managers
 from etcdmanager.object_history.undelete._handler import Handler, Surroundings
-from etcdmanager.object_history.undelete._volumes import is_retained
+from etcdmanager.object_history.undelete._volumes import get_deadline, is_retained, keeps_data
 from etcdmanager.object_history.undelete.client import ParallelClient, object_path
 from etcdmanager.object_history.undelete.model import (
     CLAIMS,
@@ -25,6 +25,7 @@ from etcdmanager.object_history.undelete.model import (
     Step,
     get_field,
     get_uid,
+    is_terminating,
     remove_keys,
     volume_key,
 )
@@ -62,9 +63,15 @@ class Claim(Handler):
         current = live.objects.get(candidate.key)
         if key is None or (volume := live.objects.get(key)) is None or (current and self.find_volume(current) == key):
             return None
-        if not (is_retained(volume) and _is_free_for(volume, candidate.key)):
+        if not _is_available(volume, candidate.key):
             return None
-        return LeftVolume(volume=key, claim=candidate.key, revision=candidate.revision, has_new_claim=bool(current))
+        return LeftVolume(
+            volume=key,
+            claim=candidate.key,
+            revision=candidate.revision,
+            has_new_claim=bool(current),
+            erase_after=get_deadline(volume),
+        )
 
     def plan(self, step: Step, candidate: Candidate, live: LiveObjects) -> Step:
         name = get_field(candidate.last_intact, "spec", "volumeName") or ""
@@ -73,12 +80,12 @@ class Claim(Handler):
         remove_keys(manifest["metadata"], "annotations", _BINDING_ANNOTATIONS)
         step = replace(step, manifest=manifest)
         spec = manifest["spec"]
-        if name and volume and is_retained(volume) and _is_free_for(volume, step.key):
+        if name and volume and _is_available(volume, step.key):
             # Provisioners and populators ignore the data source of a claim that names its volume.
             spec["volumeName"] = name
-            note = f"is bound to its retained volume {name}"
-            return replace(step, volume=name, requires=(volume_key(name),), notes=(*step.notes, note))
-        if name and volume is None and candidate.volume and is_retained(candidate.volume):
+            notes = (*step.notes, _describe_binding(volume))
+            return replace(step, volume=name, requires=(volume_key(name),), notes=notes)
+        if name and volume is None and candidate.volume and keeps_data(candidate.volume):
             spec["volumeName"] = name
             if not live.is_known:
                 return replace(
@@ -92,7 +99,11 @@ class Claim(Handler):
         spec.pop("volumeName", None)
         remove_keys(manifest["metadata"], "annotations", _PROVISIONING_ANNOTATIONS)
         step = _plan_data_source(step, is_fulfilled=bool(name) and not candidate.may_rerun)
-        return replace(step, losses=(_describe_loss(name, volume, step.key),)) if name else step
+        if not name:
+            return step
+        if volume is None or _is_free_for(volume, step.key):
+            step = replace(step, erased_volume=volume or candidate.volume or {"metadata": {"name": name}, "spec": {}})
+        return replace(step, losses=(_describe_loss(name, volume, step.key),))
 
     def plan_completion(self, step: Step, candidate: Candidate, live: LiveObjects) -> Step:
         key = self.find_reference(candidate)
@@ -100,7 +111,7 @@ class Claim(Handler):
         is_waiting = self.find_volume(claim) == key and get_field(claim, "status", "phase") != "Bound"
         volume = live.objects.get(key) if key and is_waiting else None
         if key and volume and build_binding_patch(volume, step.key, get_uid(claim)):
-            return replace(step, volume=key.name, notes=(*step.notes, f"is bound to its retained volume {key.name}"))
+            return replace(step, volume=key.name, notes=(*step.notes, _describe_binding(volume)))
         return step
 
     def is_comparable(self, document: Document) -> bool:
@@ -111,7 +122,10 @@ class Claim(Handler):
             return ""
         if self.find_volume(live.objects[candidate.key]) != key:
             return f"it does not have its old volume {key.name}"
-        return "" if key in live.objects else f"its volume {key.name} does not exist"
+        if (volume := live.objects.get(key)) is None:
+            return f"its volume {key.name} does not exist"
+        is_erased = get_field(volume, "status", "phase") == "Released" and not keeps_data(volume)
+        return f"Kubernetes is erasing its volume {key.name}" if is_erased else ""
 
     def make_usable(self, client: ParallelClient, path: str, step: Step) -> None:
         if not step.volume:
@@ -125,14 +139,16 @@ class Claim(Handler):
             )
             if get_field(volume, "spec", "claimRef", "uid") == get_uid(claim):
                 return
+            if _is_free_for(volume, step.key):
+                raise RefusedError(f"volume {step.volume} was not bound, because its deletion has begun since the plan")
         raise RefusedError(
             f"volume {step.volume} was not bound, because another claim appeared after the plan was made"
         )
 
 
 def build_binding_patch(volume: Document, claim: ObjectKey, claim_uid: str) -> Document | None:
-    """Return the merge patch that binds a volume to a new claim, or None if it is bound to that or another claim."""
-    if get_field(volume, "spec", "claimRef", "uid") == claim_uid or not _is_free_for(volume, claim):
+    """Return the merge patch that binds a volume to a new claim, or None if it is bound already or may be erased."""
+    if get_field(volume, "spec", "claimRef", "uid") == claim_uid or not _is_available(volume, claim):
         return None
     reference = {
         "apiVersion": "v1",
@@ -156,6 +172,17 @@ def _plan_data_source(step: Step, *, is_fulfilled: bool) -> Step:
     spec = {name: value for name, value in spec.items() if name not in {"dataSource", "dataSourceRef"}}
     note = f"is not filled from {label} again; name it and add --allow-rerun if that is intended"
     return replace(step, manifest={**step.manifest, "spec": spec}, notes=(*step.notes, note))
+
+
+def _describe_binding(volume: Document) -> str:
+    name = volume["metadata"]["name"]
+    if is_retained(volume):
+        return f"is bound to its retained volume {name}"
+    return f"is bound to its volume {name}, which the grace period has kept"
+
+
+def _is_available(volume: Document, claim: ObjectKey) -> bool:
+    return keeps_data(volume) and _is_free_for(volume, claim) and not is_terminating(volume)
 
 
 def _is_free_for(volume: Document, claim: ObjectKey) -> bool:

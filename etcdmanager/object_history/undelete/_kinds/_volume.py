@@ -5,11 +5,11 @@ from __future__ import annotations
 import copy
 from dataclasses import replace
 
+from agents.kube._grace_period import STATE_LABEL, hand_back
 from etcdmanager.object_history.objects.names import ObjectKey
 from etcdmanager.object_history.undelete._handler import Handler, Stage, Surroundings
-from etcdmanager.object_history.undelete._volumes import RETAIN_PATCH, is_retained
+from etcdmanager.object_history.undelete._volumes import RETAIN_PATCH, find_claim_key, is_retained, keeps_data
 from etcdmanager.object_history.undelete.model import (
-    CLAIMS,
     VOLUMES,
     Candidate,
     Document,
@@ -28,8 +28,7 @@ class Volume(Handler):
     is_suggested = False
 
     def find_reference(self, candidate: Candidate) -> ObjectKey | None:
-        claim = get_field(candidate.last_intact, "spec", "claimRef")
-        return ObjectKey(CLAIMS, "", claim["namespace"], claim["name"]) if claim else None
+        return find_claim_key(candidate.last_intact)
 
     def adapt(self, candidate: Candidate, surroundings: Surroundings) -> Candidate:
         if self.may_be_erased(candidate, surroundings.live):
@@ -40,6 +39,7 @@ class Volume(Handler):
         manifest = copy.deepcopy(step.manifest)
         step = replace(step, manifest=manifest)
         spec = manifest["spec"]
+        _end_grace_period(manifest["metadata"])
         # Without a UID, the reference reserves the volume for the next claim of that name.
         remove_keys(spec, "claimRef", ("uid", "resourceVersion"))
         if key := self.find_reference(candidate):
@@ -58,7 +58,7 @@ class Volume(Handler):
 
     def may_be_erased(self, volume: Candidate, live: LiveObjects) -> bool:
         """Return False only if Kubernetes cannot have erased the disk, which it does after a release."""
-        if is_retained(volume.last):
+        if is_retained(volume.last) or (keeps_data(volume.last) and volume.is_last_known):
             return False
         claim = self._find_live_claim(volume, live)
         if claim and get_uid(claim) == get_field(volume.last, "spec", "claimRef", "uid"):
@@ -68,3 +68,12 @@ class Volume(Handler):
     def _find_live_claim(self, volume: Candidate, live: LiveObjects) -> Document | None:
         claim = live.objects.get(key) if (key := self.find_reference(volume)) else None
         return claim if get_field(claim, "spec", "volumeName") == volume.key.name else None
+
+
+def _end_grace_period(metadata: Document) -> None:
+    """A retained volume needs no grace period."""
+    annotations = metadata.get("annotations") or {}
+    changes = hand_back(annotations)
+    metadata["annotations"] = {**annotations, **changes}
+    remove_keys(metadata, "annotations", [name for name, value in changes.items() if value is None])
+    remove_keys(metadata, "labels", (STATE_LABEL,))

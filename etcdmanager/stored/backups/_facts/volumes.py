@@ -6,6 +6,7 @@ that state after a restore, unless it already was before.
 
 from __future__ import annotations
 
+from agents.kube._grace_period import is_held
 from etcdmanager.stored.backups._facts.kinds import Kind
 from etcdmanager.stored.backups._facts.objects import KubeObject, Objects
 from etcdmanager.stored.backups._facts.owners import (
@@ -184,7 +185,9 @@ def _is_disk_erased(states: States, claim: KubeObject) -> bool:
     if old is None or old.name in states.latest[Kind.VOLUME]:
         return False
     last = states.find_last_version(Kind.VOLUME, old)
-    return _is_deletable(old) if last is None else _is_being_erased(last)
+    if last is None:
+        return _is_deletable(old)
+    return _is_being_erased(last) and not is_held(last.body.metadata.annotations)
 
 
 def _may_survive_without_claim(states: States, old: KubeObject) -> bool:
@@ -196,6 +199,7 @@ def _may_survive_without_claim(states: States, old: KubeObject) -> bool:
 
 
 def _is_being_erased(volume: KubeObject) -> bool:
+    """Return True if the provisioner erases the disk, now or after a grace period."""
     return _is_deletable(volume) and volume.body.status.phase == "Released"
 
 

@@ -6,6 +6,7 @@ import itertools
 
 import pytest
 
+from agents.kube._grace_period import HELD_PREFIX, PROVISIONED_BY
 from etcdmanager.stored.backups._facts.kinds import Kind
 from tests.etcdmanager.backups.facts.documents import apply_to_values, encode_document
 
@@ -14,7 +15,7 @@ pytestmark = pytest.mark.extended
 TERMINATING = {"deletionTimestamp": "2026-01-01T00:00:00Z"}
 
 
-def _build_state(policy="", claim="", condition=""):
+def _build_state(policy="", claim="", condition="", *, is_held=False):
     """Return a cluster with one volume, whose claim has the UID `claim`. Without a policy, it has neither."""
     documents = {Kind.NAMESPACE: {"metadata": {"name": "a", **(TERMINATING if condition == "namespace" else {})}}}
     reference = {"namespace": "a", "name": "data", "uid": claim}
@@ -24,6 +25,8 @@ def _build_state(policy="", claim="", condition=""):
             "spec": {"persistentVolumeReclaimPolicy": policy, "claimRef": reference},
             "status": {"phase": "Released" if condition == "released" else "Bound"},
         }
+        if is_held:
+            documents[Kind.VOLUME]["metadata"]["annotations"] = {PROVISIONED_BY: f"{HELD_PREFIX}ebs.csi.aws.com"}
     if policy and condition != "released":
         metadata = {**reference, **(TERMINATING if condition == "claim" else {})}
         documents[Kind.CLAIM] = {"metadata": metadata, "spec": {"volumeName": "disk"}}
@@ -54,3 +57,13 @@ def test_no_disk_is_erased_unless_that_had_begun_before_the_restore():
         assert "disk" in result[Kind.VOLUME] or not new, (old, new)
         erased_by_exact_restore += _will_erase(backup) and not _will_erase(latest)
     assert erased_by_exact_restore
+
+
+@pytest.mark.parametrize(("old", "phase"), [(("Delete", "1"), "Bound"), ((), "Released")])
+def test_waiting_volume_is_bound_if_the_backup_has_its_claim_and_otherwise_keeps_waiting(old, phase):
+    latest = _build_state("Delete", "1", "released", is_held=True)
+
+    volume = apply_to_values(_build_state(*old, is_held=True), latest).result[Kind.VOLUME]["disk"].body
+
+    assert (volume.status.phase, volume.spec.persistentVolumeReclaimPolicy) == (phase, "Delete")
+    assert volume.metadata.annotations[PROVISIONED_BY].startswith(HELD_PREFIX)

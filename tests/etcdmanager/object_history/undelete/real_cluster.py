@@ -67,14 +67,22 @@ class Cluster:
         return self.get(claim)
 
     def _prepare_undelete(self, *words: str) -> list[object]:
+        return self._prepare("undelete", "--kubeconfig", self.recorded.kubeconfig, *words)
+
+    def _prepare(self, command: str, *words: object) -> list[object]:
         self.recorded.sync()
         return [
-            *(sys.executable, "-m", "etcdmanager.cli", "undelete", "--kubeconfig", self.recorded.kubeconfig),
+            *(sys.executable, "-m", "etcdmanager.cli", command),
             *("--backup-store", self.recorded.store_url, "--name", CLUSTER_NAME, "--scratch", self._directory),
             *("--kube-apiserver", require_program(PROGRAM, "kube-apiserver"), "--binaries", etcd_binaries(VERSION)),
             *("--encryption-config", self._directory / "encryption.json"),
             *words,
         ]
+
+    def run(self, command: str, *words: str) -> None:
+        """Run another command that decodes objects."""
+        process = run_process(self._prepare(command, *words), timeout=600)
+        assert process.returncode == 0, process.stderr
 
     def start_undelete(self, *words: str) -> subprocess.Popen[str]:
         argv = self._prepare_undelete(*words)
