@@ -67,7 +67,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
 
 def run(arguments: argparse.Namespace) -> ExitCode:
     """Print the verdicts, and return the exit code of the worst one."""
-    from nodeup.cluster.preflight._nodes import list_cluster_nodes
+    from nodeup.cluster.preflight._nodes import list_cluster_nodes, list_storage_classes
     from nodeup.cluster.preflight.check import Preflight
     from nodeup.cluster.preflight.text import format_report, format_summary
 
@@ -81,6 +81,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
         restore_test=_select_restore_test(arguments),
         release=_inspect_release(vars(arguments).get("agents"), vars(arguments).get("public_key")),
         list_nodes=list_cluster_nodes,
+        list_storage_classes=list_storage_classes,
     )
     reports = (preflight.check_cluster(name),) if name else preflight.check_all()
     worst = min((report.verdict for report in reports), key=list(Verdict).index)

@@ -8,6 +8,7 @@ from dataclasses import dataclass, replace
 from datetime import datetime
 
 from agents.errors import AgentError, NotFoundError, SpecError, VerificationError, capture_error
+from agents.kube.api import Document
 from agents.stores.bucket_features import BucketFeatures, read_bucket_features
 from agents.stores.protocol import Store
 from agents.stores.url import open_store
@@ -22,6 +23,7 @@ from nodeup.cluster.preflight._images import recognize_image
 from nodeup.cluster.preflight._install import Way, check_control_plane, check_nodes
 from nodeup.cluster.preflight._reader import TIMEOUT, ClusterReader
 from nodeup.cluster.preflight._release import OfferedRelease
+from nodeup.cluster.preflight._storage import check_storage_classes
 from nodeup.cluster.preflight._stored_cluster import StoredCluster
 from nodeup.cluster.preflight.report import (
     ClusterReport,
@@ -58,6 +60,8 @@ class Preflight:
     release: OfferedRelease | None = None
     #: Lists the Nodes, given the state store and a cluster. It is called only if a group's spec installs the agents.
     list_nodes: Callable[[str, str], Sequence[ClusterNode]] | None = None
+    #: Lists the StorageClasses in the same way. If it fails, the report says nothing about them.
+    list_storage_classes: Callable[[str, str], Sequence[Document]] | None = None
 
     def __post_init__(self) -> None:
         if self.assumed_image and recognize_image(self.assumed_image) is None:
@@ -102,6 +106,7 @@ class Preflight:
         with ThreadPoolExecutor(max_workers=_PARALLEL_GROUPS, thread_name_prefix="preflight") as pool:
             cluster = _read_cluster(reader, name)
             etcd_clusters = cluster.completed.section("spec").sections("etcdClusters")
+            storage = pool.submit(self._check_storage_classes, name)
             stores = pool.map(lambda etcd: _list_backups(reader, cluster, etcd), etcd_clusters)
             pending = pool.submit(self._check_stores, stores)
             groups, findings = self._check_groups(reader, cluster, pool)
@@ -123,6 +128,7 @@ class Preflight:
             *_cluster_checks.check_cas(expiries, self.now),
             *self._check_installation(cluster, groups, pinned),
             *report.findings,
+            *storage.result(),
         )
         return replace(
             report,
@@ -153,6 +159,13 @@ class Preflight:
             yield from check_nodes(groups, nodes, self.now)
         if has_switched or self.release:
             yield from check_control_plane(groups, () if isinstance(nodes, AgentError) else nodes)
+
+    def _check_storage_classes(self, cluster: str) -> list[Finding]:
+        try:
+            classes = self.list_storage_classes(self.state, cluster) if self.list_storage_classes else ()
+        except AgentError:
+            return []
+        return list(check_storage_classes(classes))
 
     def _add_parts(self, report: ClusterReport) -> ClusterReport:
         if self.release is None or report.verdict is Verdict.BLOCKED:

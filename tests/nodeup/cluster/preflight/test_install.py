@@ -242,6 +242,28 @@ def test_missing_kubeconfig_and_upstream_control_plane_are_notes(cluster: Path) 
     assert [finding.check for finding in report.findings] == ["nodes-unreadable", "upstream-control-plane"]
 
 
+def test_classes_that_erase_disks_are_named_if_the_cluster_is_reachable(cluster: Path) -> None:
+    def build_class(name: str, policy: str = "Delete", **annotations: str) -> dict[str, object]:
+        metadata = {"name": name, "annotations": annotations}
+        return {"metadata": metadata, "provisioner": "ebs.csi.aws.com", "reclaimPolicy": policy}
+
+    def refuse(_state: str, _name: str):
+        raise NotFoundError("no kubeconfig found")
+
+    key = "node-agents.kops.k8s.io/keep-deleted-for"
+    classes = [build_class("gp2"), build_class("kops-csi-1-21"), build_class("kept", "Retain")]
+    classes += [build_class("week", **{key: "7d"}), build_class("typo", **{key: "7"})]
+
+    report = check(cluster, list_storage_classes=lambda *_: classes)
+
+    assert report.verdict is Verdict.READY
+    assert [finding.fix.partition("kubectl ")[2] for finding in report.findings] == [
+        f"annotate storageclass --overwrite typo {key}=7d",
+        f"annotate storageclass gp2 kops-csi-1-21 {key}=7d",
+    ]
+    assert check(cluster, list_storage_classes=refuse).findings == ()
+
+
 def test_rollout_of_another_release_warns_about_new_machines() -> None:
     specs = {"edited": Section("spec", {"additionalUserData": [ITEM]}), "plain": Section("spec", {})}
 
