@@ -15,9 +15,9 @@ from tests.aws.cluster import Cluster
 from tests.aws.infrastructure import add_listener
 from tests.aws.installation import ZONES
 from tests.aws.kops_installation import KopsInstallation
-from tests.aws.region.region import run_periodically
 from tests.kubernetes.addons import CONTAINER
 from tests.kubernetes.cluster_check import CORE, NAMESPACE
+from tests.support.periodic import run_periodically
 
 _NAME = "web"
 _NODE_PORT = 30080

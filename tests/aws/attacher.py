@@ -19,7 +19,7 @@ from tests.aws.cluster import Cluster
 from tests.aws.csi import CsiError
 from tests.aws.ebs_driver import DRIVER, ControllerPlugin
 from tests.aws.kubernetes_api import ApiError, KubernetesApi
-from tests.aws.region.region import run_periodically
+from tests.support.periodic import run_periodically
 
 CSI_ATTACHER = os.environ.get("CSI_ATTACHER", "")
 ATTACHMENTS = "/apis/storage.k8s.io/v1/volumeattachments"

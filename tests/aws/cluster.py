@@ -24,7 +24,7 @@ from tests.aws.installation import BUCKET, CLUSTER, WORKER_GROUP, Installation
 from tests.aws.kops_installation import KOPS, KopsInstallation
 from tests.aws.kubernetes_api import ApiError, KubernetesApi, is_ready
 from tests.aws.region.account import REGION, get_tags
-from tests.aws.region.region import Region, run_periodically
+from tests.aws.region.region import Region
 from tests.aws.writer import Writer
 from tests.kubernetes.cluster_check import ClusterCheck
 from tests.kubernetes.write_state_store import write_administrator, write_kubeconfig
@@ -32,6 +32,7 @@ from tests.machines.harness.bed import Bed
 from tests.machines.harness.machine import Machine
 from tests.machines.harness.shell import HarnessError, eventually
 from tests.support.etcd_binaries import ROOT
+from tests.support.periodic import run_periodically
 
 _KUBELET_PORT = 10250
 

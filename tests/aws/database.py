@@ -5,22 +5,20 @@ from __future__ import annotations
 import itertools
 import subprocess
 from collections.abc import Iterator
-from contextlib import closing, contextmanager, suppress
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
-from tests.aws.attacher import running_attacher
 from tests.aws.cluster import Cluster
-from tests.aws.ebs_driver import DRIVER, ZONE_LABEL, NodePlugins
+from tests.aws.ebs_driver import DRIVER, ZONE_LABEL
 from tests.aws.installation import VOLUME_GIB, ZONES
 from tests.aws.kubernetes_api import ApiError, is_ready
-from tests.aws.region.region import run_periodically
+from tests.aws.storage import start_ebs_driver
 from tests.kubernetes.addons import CONTAINER
 from tests.kubernetes.cluster_check import CORE, NAMESPACE, run_curl
 from tests.machines.harness.shell import eventually
 
 _NAME = "database"
 _POD = f"{CORE}/pods/{_NAME}-0"
-_DRIVERS = "/apis/storage.k8s.io/v1/csidrivers"
 
 
 class Database:
@@ -38,7 +36,7 @@ class Database:
 
     def install(self, node: str) -> None:
         """Run the EBS driver for the rest of the cluster's life, and start the pod on a node."""
-        self._start_driver()
+        start_ebs_driver(self._cluster)
         check = self._cluster.check
         zone = {"matchExpressions": [{"key": ZONE_LABEL, "operator": "In", "values": [ZONES[0]]}]}
         source = {
@@ -92,15 +90,6 @@ class Database:
             with suppress(OSError):  # The process has exited.
                 count += (path / "cmdline").read_bytes() == f"/hello\0{self._file}\0".encode()
         return count
-
-    def _start_driver(self) -> None:
-        cluster = self._cluster
-        if cluster.api.is_missing(f"{_DRIVERS}/{DRIVER}"):  # kops installs this object.
-            spec = {"attachRequired": True, "podInfoOnMount": False, "fsGroupPolicy": "File"}
-            cluster.api.request("POST", _DRIVERS, {"metadata": {"name": DRIVER}, "spec": spec})
-        plugins = cluster.stack.enter_context(closing(NodePlugins(cluster.region)))
-        cluster.stack.enter_context(run_periodically(plugins.reconcile, seconds=0.5))
-        cluster.stack.enter_context(running_attacher(cluster))
 
     @contextmanager
     def _scheduling_only_on(self, node: str) -> Iterator[None]:

@@ -1,7 +1,7 @@
-"""A mock of the EBS CSI driver, which attaches the region's volumes and mounts them for the real kubelet.
+"""A mock of the EBS CSI driver, which creates and attaches the region's volumes and mounts them for the real kubelet.
 
 Like the real driver, it does not offer ListVolumes, so no attacher can compare a VolumeAttachment with EC2. It runs in
-the test's process instead of pods, and it does not create, delete or resize volumes.
+the test's process instead of pods, and it does not resize volumes. Every new disk has the same zone and size.
 
 Sources: pkg/driver/controller.go, pkg/driver/node.go and pkg/cloud/cloud.go of kubernetes-sigs/aws-ebs-csi-driver. The
 field numbers are those of CSI 1.12 and of the kubelet's plugin registration API.
@@ -17,11 +17,12 @@ from typing import Any
 from botocore.exceptions import ClientError
 
 from tests.aws.csi import CsiError, Message, encode_map, read_string, serve_grpc
+from tests.aws.installation import VOLUME_GIB, ZONES
+from tests.aws.provisioner import DRIVER
 from tests.aws.region.region import Region
 from tests.machines.harness.machine import Machine
 from tests.machines.harness.shell import HarnessError, eventually
 
-DRIVER = "ebs.csi.aws.com"
 ZONE_LABEL = "topology.kubernetes.io/zone"
 
 _DEVICES = tuple(f"/dev/xvda{letter}" for letter in "abcdefgh")
@@ -46,7 +47,7 @@ _UNMOUNT = "if mountpoint -q {target}; then umount {target}; fi"
 
 
 class ControllerPlugin:
-    """The part of the driver that calls EC2 for the attacher."""
+    """The part of the driver that calls EC2 for the attacher and the provisioner."""
 
     def __init__(self, region: Region) -> None:
         self._ec2 = region.client("ec2")
@@ -64,6 +65,22 @@ class ControllerPlugin:
             "ControllerUnpublishVolume": lambda call: self.unpublish(*_read_volume_and_node(call)),
         }
         return serve_grpc(socket, {"csi.v1.Identity": identity, "csi.v1.Controller": controller})
+
+    def create(self, name: str) -> str:
+        """Return the ID of the disk of a volume, which is created if it does not exist."""
+        tag = {"Key": "CSIVolumeName", "Value": name}
+        for found in self._ec2.describe_volumes(Filters=[{"Name": f"tag:{tag['Key']}", "Values": [name]}])["Volumes"]:
+            return found["VolumeId"]
+        tags = [{"ResourceType": "volume", "Tags": [tag]}]
+        return self._ec2.create_volume(AvailabilityZone=ZONES[0], Size=VOLUME_GIB, TagSpecifications=tags)["VolumeId"]
+
+    def delete(self, disk: str) -> None:
+        """Delete a disk, unless it is gone. This fails while it is attached."""
+        try:
+            self._ec2.delete_volume(VolumeId=disk)
+        except ClientError as error:
+            if error.response["Error"]["Code"] != "InvalidVolume.NotFound":
+                raise CsiError(f"could not delete volume {disk}: {error}") from error
 
     def publish(self, volume: str, instance: str) -> dict[str, str]:
         """Attach a volume and return its publish context. This fails while another instance has the volume."""

@@ -15,7 +15,7 @@ from agents.kube.api import Document
 from tests.aws.cluster import Cluster
 from tests.aws.database import Database
 from tests.aws.kubernetes_api import ApiError
-from tests.aws.region.region import run_periodically
+from tests.support.periodic import run_periodically
 
 _SLICES = "/apis/discovery.k8s.io/v1/endpointslices"
 

@@ -10,11 +10,11 @@ from tests.aws.cluster import Cluster
 from tests.aws.database import Database
 from tests.aws.installation import CLUSTER, WORKER_GROUP
 from tests.aws.karpenter import Karpenter
-from tests.aws.region.region import run_periodically
 from tests.aws.restore_invariants import enforce_invariants
 from tests.aws.workstation import Workstation
 from tests.kubernetes.cluster_check import APPS, CORE, request_service
 from tests.machines.harness.shell import eventually
+from tests.support.periodic import run_periodically
 
 #: The time from the start of the command until the cluster must work.
 LIMIT_SECONDS = 60

@@ -23,10 +23,12 @@ from pathlib import Path
 import pytest
 
 from agents.exit_codes import ExitCode
+from agents.kube._grace_period import ERASE_AFTER, KEEP_DELETED_FOR, STATE_LABEL
 from tests.aws.checks import assert_first_attempt_succeeded, assert_first_boot_succeeded, assert_healthy
 from tests.aws.cluster import Cluster, running_cluster
 from tests.aws.installation import CLUSTER
-from tests.aws.restore_scenario import RestoreScenario
+from tests.aws.ledger import STORAGE_CLASS, Ledger
+from tests.aws.restore_scenario import RestoreScenario, take_backup
 from tests.aws.transcripts import check_restore_transcript, check_rollout_transcript
 from tests.aws.workstation import Workstation
 from tests.kubernetes import shop
@@ -175,6 +177,43 @@ def test_cluster_works_after_restore_and_undo(cluster: Cluster, workstation: Wor
     scenario.scale_down(workstation)
     assert_healthy(cluster)
     check_restore_transcript(workstation.history[0])
+
+
+def test_deleted_namespace_comes_back_with_its_data_until_the_grace_period_ends(
+    cluster: Cluster, workstation: Workstation, tmp_path: Path
+) -> None:
+    ledger = Ledger(workstation, tmp_path)
+    workstation.run("kubectl", "annotate", "storageclass", STORAGE_CLASS, f"{KEEP_DELETED_FOR}=7d")
+    ledger.deploy()
+    ledger.assert_serves_all_records()
+    disk = ledger.get_volume()["spec"]["csi"]["volumeHandle"]
+
+    ledger.delete()
+    columns = "NAME:.metadata.name,CLAIM:.spec.claimRef.name,SIZE:.spec.capacity.storage,"
+    columns += "DEADLINE:.metadata.annotations." + ERASE_AFTER.replace(".", r"\.")
+    listing = ("kubectl", "get", "pv", "-l", f"{STATE_LABEL}=waiting", "-o", f"custom-columns={columns}")
+    eventually(lambda: "data-db-0" in workstation.run(*listing), within=60, what="a waiting volume", every=1)
+    assert disk in cluster.machines()[0].run("bash -lc 'protokube volumes'").stdout
+    workstation.run("etcd-manager", "undelete", "namespace/ledger", *YES)
+    ledger.assert_serves_all_records()
+    check_transcript("grace-period", workstation.history[2], workstation.history[-1])
+    check_transcript("grace-period-list", workstation.history[-2])
+
+    backup = take_backup(cluster)
+    ledger.assert_serves_all_records()
+    ledger.delete()
+    workstation.run("etcd-manager", "restore-backup", "main", backup, "--discard-newer", "--again", *YES)
+    ledger.assert_serves_all_records()
+
+    ledger.deploy()
+    workstation.run("kubectl", "annotate", "--overwrite", "storageclass", STORAGE_CLASS, f"{KEEP_DELETED_FOR}=10s")
+    annotations = lambda: ledger.get_volume()["metadata"]["annotations"]  # noqa: E731
+    eventually(lambda: annotations()[KEEP_DELETED_FOR] == "10s", within=60, what="the shorter period", every=1)
+    ledger.delete()
+    ec2 = cluster.region.client("ec2")
+    filters = [{"Name": "volume-id", "Values": [disk]}]
+    eventually(lambda: not ec2.describe_volumes(Filters=filters)["Volumes"], within=120, what="the erasure", every=1)
+    assert_healthy(cluster)
 
 
 def test_output_leaks_no_secrets_and_key_files_are_owner_only(cluster: Cluster) -> None:

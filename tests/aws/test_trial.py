@@ -29,7 +29,7 @@ from tests.aws.installation import BUCKET, INSTANCE_TYPE
 from tests.aws.kops_installation import KOPS
 from tests.aws.kubernetes_api import KubernetesApi
 from tests.aws.region.account import ACCOUNT, REGION
-from tests.aws.region.region import IMAGE_NAME, VPC_CIDR, Region, run_periodically
+from tests.aws.region.region import IMAGE_NAME, VPC_CIDR, Region
 from tests.aws.upstream_installation import UpstreamInstallation
 from tests.kubernetes.kops_site import WEB
 from tests.kubernetes.programs import older_kubernetes_programs
@@ -37,6 +37,7 @@ from tests.kubernetes.write_state_store import write_administrator
 from tests.machines.harness.bed import Bed
 from tests.machines.harness.shell import eventually
 from tests.support.etcd_binaries import ROOT, etcd_binaries
+from tests.support.periodic import run_periodically
 
 pytestmark = [
     pytest.mark.machine,

@@ -8,8 +8,7 @@ from __future__ import annotations
 
 import os
 import subprocess
-import threading
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, closing, contextmanager
 from typing import Any
 
@@ -27,6 +26,7 @@ from tests.aws.region.server import serve_http
 from tests.machines.harness.bed import Bed
 from tests.machines.harness.network import GATEWAY, PREFIX
 from tests.machines.harness.shell import eventually
+from tests.support.periodic import run_periodically
 
 #: The VPC must use the address range of the test bed's bridge.
 VPC_CIDR = f"{PREFIX}.0/24"
@@ -136,24 +136,3 @@ class Region:
         if name.endswith(".amazonaws.com") or name in DOWNLOAD_HOSTS or f"{name}/v2/" in self.endpoint.files:
             return [GATEWAY]
         return [instance.private_ip for instance in self.account.instances() if instance.private_dns_name == name]
-
-
-@contextmanager
-def run_periodically(action: Callable[[], None], *, seconds: float) -> Iterator[None]:
-    """Call `action` in a thread until the block ends.
-
-    An exception ends the thread, and pytest reports it as a failure.
-    """
-    stop = threading.Event()
-
-    def loop() -> None:
-        while not stop.wait(seconds):
-            action()
-
-    thread = threading.Thread(target=loop, name=action.__qualname__, daemon=True)
-    thread.start()
-    try:
-        yield
-    finally:
-        stop.set()
-        thread.join()
