@@ -32,6 +32,7 @@ nav:
       - docs/how-to/backups.md
       - docs/how-to/restores.md
       - docs/how-to/object-history.md
+      - docs/how-to/deleted-volumes.md
       - docs/how-to/workstation-programs.md
       - docs/how-to/members.md
       - docs/how-to/maintenance.md
@@ -93,6 +94,7 @@ nav:
           - docs/design/decisions/0016-keep-the-facts.md
           - docs/design/decisions/0017-start-without-what-the-kubelet-does-not-need.md
           - docs/design/decisions/0018-install-through-the-instance-group.md
+          - docs/design/decisions/0019-hold-deleted-volumes.md
   - Project:
       - CHANGELOG.md
       - CONTRIBUTING.md
