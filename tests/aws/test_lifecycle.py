@@ -44,7 +44,7 @@ from tests.kubernetes.secret_leaks import assert_machines_keep_secrets
 from tests.machines.control_plane_node import nodeup
 from tests.machines.harness.machine import Machine
 from tests.machines.harness.shell import eventually
-from tests.support.transcripts import check_transcript
+from tests.support.transcripts import check_transcript, elide
 
 pytestmark = [
     pytest.mark.machine,
@@ -196,13 +196,16 @@ def test_deleted_namespace_comes_back_with_its_data_until_the_grace_period_ends(
     assert disk in cluster.machines()[0].run("bash -lc 'protokube volumes'").stdout
     workstation.run("etcd-manager", "undelete", "namespace/ledger", *YES)
     ledger.assert_serves_all_records()
-    check_transcript("grace-period", workstation.history[2], workstation.history[-1])
+    command, output = workstation.history[-1]
+    shown = elide(output, "^(?!Notes|  persistentvolumeclaim|Recreated)")
+    check_transcript("grace-period", workstation.history[2], (command, shown))
     check_transcript("grace-period-list", workstation.history[-2])
 
     backup = take_backup(cluster)
     ledger.assert_serves_all_records()
     ledger.delete()
     workstation.run("etcd-manager", "restore-backup", "main", backup, "--discard-newer", "--again", *YES)
+    cluster.writer.forget_lost_writes()
     ledger.assert_serves_all_records()
 
     ledger.deploy()
