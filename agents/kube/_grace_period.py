@@ -14,7 +14,7 @@ from functools import lru_cache
 from typing import Any
 
 from agents.errors import SpecError
-from agents.values.durations import parse_human_duration
+from agents.values.durations import format_age, parse_human_duration
 
 VOLUMES_PATH = "/api/v1/persistentvolumes"
 CLASSES_PATH = "/apis/storage.k8s.io/v1/storageclasses"
@@ -37,6 +37,9 @@ MIGRATED_TO = "pv.kubernetes.io/migrated-to"
 #: The controller manager waits for an external provisioner unless the name starts with kubernetes.io/.
 HELD_PREFIX = "node-agents.kops.k8s.io/held:"
 
+#: Few accidents are noticed sooner, so a shorter period is probably a mistake, such as 7s for 7d.
+_SHORT_PERIOD = timedelta(minutes=30)
+
 
 def get_annotations(document: Mapping[str, Any]) -> Mapping[str, str]:
     """Return the annotations of an object."""
@@ -46,6 +49,11 @@ def get_annotations(document: Mapping[str, Any]) -> Mapping[str, str]:
 def is_held(annotations: Mapping[str, str]) -> bool:
     """Return True if no provisioner erases the volume that has these annotations."""
     return annotations.get(PROVISIONED_BY, "").startswith(HELD_PREFIX) and not annotations.get(MIGRATED_TO)
+
+
+def is_erase_now(annotations: Mapping[str, str]) -> bool:
+    """Return True if the user has asked to end a volume's grace period."""
+    return annotations.get(ERASE_AFTER, "").strip().lower() == ERASE_NOW
 
 
 def hand_back(annotations: Mapping[str, str]) -> dict[str, str | None]:
@@ -82,6 +90,15 @@ def parse_period(text: str) -> timedelta:
     if not (period := parse_human_duration(text)):
         raise SpecError(f"expected a duration such as 7d, found {text!r}")
     return period
+
+
+def check_period(text: str) -> str:
+    """Return what is wrong or suspicious about a value of `KEEP_DELETED_FOR`, as a predicate of its class, or ""."""
+    try:
+        period = parse_period(text)
+    except SpecError as error:
+        return f"keeps deleted disks without a deadline, because {KEEP_DELETED_FOR} is invalid: {error}"
+    return f"keeps deleted disks for only {format_age(period)}" if period < _SHORT_PERIOD else ""
 
 
 def parse_deadline(text: str) -> datetime:

@@ -2,21 +2,24 @@
 
 from __future__ import annotations
 
-from agents.errors import SpecError
-from agents.kube._grace_period import KEEP_DELETED_FOR, get_annotations, get_setting, parse_period
+from collections.abc import Iterable, Iterator
+
+from agents.kube._grace_period import KEEP_DELETED_FOR, check_period, get_annotations, get_setting
 from agents.kube.api import Document
+from protokube._grace_period.volume import Volume
 from protokube.addons.managed_fields import FIELD_MANAGER, adopt_managed_fields
 
 
-def find_problem(storage_class: Document) -> str:
-    """Return a message if the grace period of a class is invalid, or else ""."""
-    try:
-        if setting := get_setting(storage_class):
-            parse_period(setting)
-    except SpecError as error:
-        name = storage_class["metadata"]["name"]
-        return f"StorageClass {name} keeps deleted disks without a deadline: invalid {KEEP_DELETED_FOR}: {error}"
-    return ""
+def list_problems(storage_class: Document, volumes: Iterable[Volume]) -> Iterator[str]:
+    """Yield the reasons why a class's grace period may not do what its user expects."""
+    name = storage_class["metadata"]["name"]
+    if not (setting := get_setting(storage_class)):
+        return
+    if problem := check_period(setting):
+        yield f"StorageClass {name} {problem}"
+    erasable = (each for each in volumes if each.storage_class == name and each.policy == "Delete")
+    if not all(each.is_csi or each.is_held for each in erasable):
+        yield f"StorageClass {name} has volumes that get no grace period, because they do not belong to a CSI driver"
 
 
 def build_ownership_patch(storage_class: Document) -> Document | None:

@@ -22,10 +22,11 @@ from agents.kube._watch import Watch
 from agents.kube.access import read_kubeconfig_access
 from agents.kube.api import ApiServerUnreachableError, Document, KubeApi, PatchType, ThrottledError
 from agents.kube.lease import KubeLease
-from protokube._grace_period.classes import build_ownership_patch, find_problem
+from protokube._grace_period.claims import Claims
+from protokube._grace_period.classes import build_ownership_patch, list_problems
 from protokube._grace_period.executor import FIELD_MANAGER, Executor
 from protokube._grace_period.inventory import Inventory
-from protokube._grace_period.notices import Notices
+from protokube._grace_period.notices import ORPHANS_NAME, Notices
 from protokube._grace_period.rules import ClusterView, Pause
 from protokube._grace_period.volume import Volume, parse_volume
 from protokube.renewal.controller import KUBECONFIG
@@ -59,7 +60,7 @@ class GracePeriodController:
         self._interval = interval
         self._lease = KubeLease("protokube-grace-period", node, duration=_LEASE_DURATION, clock=clock)
         self._notices = Notices(clock)
-        self._executor = Executor(self._notices)
+        self._executor = Executor(Claims(clock), self._notices)
         self._inventory = Inventory(clock)
         self._watch = Watch(VOLUMES_PATH, clock)
         self._cluster = ClusterView(settings={}, revision=0)
@@ -99,12 +100,10 @@ class GracePeriodController:
                 self._await_change_of_classes(api)
             return is_needed
 
-        problems = self._maintain_classes(api, classes)
         if not self._watch.version:
             self._list_volumes(api)
         self._sweep(api)
-        self._notices.record_orphans(api, self._inventory.take_orphans())
-        self._summarize(problems)
+        self._summarize([*self._maintain_classes(api, classes), *self._record_orphans(api)])
         self._receive_events(api)
         return False
 
@@ -120,13 +119,15 @@ class GracePeriodController:
         return list(listing["items"])
 
     def _has_held_volumes(self, api: KubeApi) -> bool:
-        if self._watch.version:
-            return any(volume.is_held or volume.state for volume in self._inventory.list_volumes())
-        return any(api.iter_objects(VOLUMES_PATH, labels=STATE_LABEL, page_size=1))
+        """A node that has seen another leader assumes so, until it has taken over and listed the volumes."""
+        if self.summary.leader == self._node and self._watch.version:
+            return self._inventory.has_work
+        # With this version, the API server searches its cache instead of etcd.
+        query = {"labelSelector": STATE_LABEL, "resourceVersion": "0"}
+        return bool(self.summary.leader or api.get(VOLUMES_PATH, query)["items"])
 
     def _stand_by(self, leader: str) -> None:
         self._inventory = Inventory(self._clock)
-        self._executor = Executor(self._notices)
         self._watch.version = ""
         self._problems.clear()
         self.summary = Summary(leader=leader)
@@ -139,12 +140,12 @@ class GracePeriodController:
                     return
 
     def _maintain_classes(self, api: KubeApi, classes: Sequence[Document]) -> list[str]:
-        """Return the problems of the classes. None of them keeps the volumes from being held."""
+        """Warn about the settings of the classes, and protect those from kops. Return the failures."""
         problems = []
+        volumes = self._inventory.list_volumes()
         for storage_class in classes:
             name = storage_class["metadata"]["name"]
-            if problem := find_problem(storage_class):
-                problems.append(problem)
+            for problem in list_problems(storage_class, volumes):
                 self._notices.warn(api, "StorageClass", name, storage_class["metadata"]["uid"], problem)
             try:
                 if patch := build_ownership_patch(storage_class):
@@ -153,6 +154,15 @@ class GracePeriodController:
             except AgentError as error:
                 problems.append(f"kops may remove the grace period of StorageClass {name}: {error}")
         return problems
+
+    def _record_orphans(self, api: KubeApi) -> list[str]:
+        """Return a problem if the record cannot be written. The next pass then tries again."""
+        try:
+            with self._inventory.taking_orphans() as orphans:
+                self._notices.record_orphans(api, orphans)
+        except AgentError as error:
+            return [f"failed to record the disks of deleted volumes in the ConfigMap {ORPHANS_NAME}: {error}"]
+        return []
 
     def _list_volumes(self, api: KubeApi) -> None:
         volumes: list[Volume] = []
@@ -183,7 +193,6 @@ class GracePeriodController:
                 self._inventory.put(volume)
                 if kind == "DELETED":
                     self._inventory.remove(volume.name)
-                    self._executor.forget(volume.name)
                     self._problems.pop(volume.name, None)
                 elif self._clock.monotonic() < deadline:  # The rest of a burst is left to the sweep.
                     self._reconcile(writer, volume)

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass
 
 from agents.clock import Clock
@@ -80,9 +81,15 @@ class Inventory:
             is_disk_shared=bool(volume.disk) and self._disks[volume.disk] > 1,
         )
 
-    def take_orphans(self) -> list[Volume]:
-        """Return and forget the held volumes whose object is gone, so that nothing will erase their disks."""
+    @property
+    def has_work(self) -> bool:
+        """True if a volume is held, or if the deletion of one has not been reported yet."""
+        return bool(self._deleted) or any(each.is_held or each.state for each in self.list_volumes())
+
+    @contextmanager
+    def taking_orphans(self) -> Iterator[list[Volume]]:
+        """Provide the held volumes whose object is gone, and forget them unless the block fails."""
         limit = self._clock.monotonic() - _REPLACEMENT_SECONDS
         due = [each.volume for each in self._deleted if each.since <= limit]
+        yield [each for each in due if not self.find(each.name) and not (each.disk and self._disks[each.disk])]
         del self._deleted[: len(due)]
-        return [each for each in due if not self.find(each.name) and not (each.disk and self._disks[each.disk])]

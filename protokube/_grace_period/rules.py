@@ -22,7 +22,6 @@ from agents.errors import SpecError
 from agents.kube._grace_period import (
     COUNTDOWN,
     ERASE_AFTER,
-    ERASE_NOW,
     HELD_PREFIX,
     KEEP_DELETED_FOR,
     MIGRATED_TO,
@@ -31,6 +30,7 @@ from agents.kube._grace_period import (
     STATE_LABEL,
     WAITING,
     hand_back,
+    is_erase_now,
     parse_deadline,
     parse_period,
 )
@@ -43,7 +43,7 @@ from protokube.restores._revisions import is_restore
 _MAX_SAVE_INTERVAL_SECONDS = 3600
 _MIN_SAVES_PER_PERIOD = 10
 #: Keeps every deadline within the range of `datetime`.
-_MAX_PERIOD_SECONDS = 1000 * 365 * 86400
+_MAX_SHOWN_SECONDS = 1000 * 365 * 86400
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -130,7 +130,7 @@ def build_patch(volume: Volume, action: Action) -> Document | None:
 
 def _decide_unheld(volume: Volume, setting: str | None) -> Action | None:
     """The provisioner may already be erasing a released volume, so a hold on that would be a false promise."""
-    if setting and volume.phase == "Bound" and volume.has_provisioner:
+    if setting and volume.phase == "Bound" and volume.is_csi:
         return Hold(setting=setting)
     return HandBack() if volume.state else None
 
@@ -138,18 +138,19 @@ def _decide_unheld(volume: Volume, setting: str | None) -> Action | None:
 def _decide_released(volume: Volume, cluster: ClusterView, now: datetime, unsaved_seconds: float) -> Action | None:
     saved = volume.countdown
     is_void = saved is not None and _is_void(saved, volume, cluster)
-    if volume.marks.get(ERASE_AFTER, "").strip().lower() == ERASE_NOW and not is_void:
+    if is_erase_now(volume.marks) and not is_void:
         return Expire()
     try:
-        period = min(max(_choose_period(volume, cluster), _extend_period(volume, now)), _MAX_PERIOD_SECONDS)
+        requested = _find_requested_deadline(volume)
+        period = max(_choose_period(volume, cluster), _extend_period(volume, requested, now))
     except SpecError as error:
         return Pause(cause=str(error))
 
-    elapsed = 0
+    elapsed = 0 if saved is None or is_void else saved.elapsed_seconds + math.floor(unsaved_seconds)
+    remaining = max(period - elapsed, _count_seconds(now, requested or now))
+    if not remaining:
+        return Expire()
     if saved is not None and not is_void:
-        elapsed = saved.elapsed_seconds + math.floor(unsaved_seconds)
-        if elapsed >= period:
-            return Expire()
         is_published = volume.state == WAITING and volume.marks.get(ERASE_AFTER) == format_timestamp(saved.deadline)
         is_recent = unsaved_seconds < min(period / _MIN_SAVES_PER_PERIOD, _MAX_SAVE_INTERVAL_SECONDS)
         if is_published and is_recent and period == saved.period_seconds:
@@ -158,8 +159,9 @@ def _decide_released(volume: Volume, cluster: ClusterView, now: datetime, unsave
         claim_uid=volume.claim_uid,
         period_seconds=period,
         elapsed_seconds=elapsed,
-        deadline=now.replace(microsecond=0) + timedelta(seconds=period - elapsed),
+        deadline=now.replace(microsecond=0) + timedelta(seconds=min(remaining, _MAX_SHOWN_SECONDS)),
         revision=cluster.revision,
+        requested=requested,
     )
     return Wait(countdown=countdown)
 
@@ -173,27 +175,39 @@ def _is_void(countdown: Countdown, volume: Volume, cluster: ClusterView) -> bool
 def _choose_period(volume: Volume, cluster: ClusterView) -> int:
     """Return the longer of the periods that the class has now, and had when the claim was deleted."""
     copy = volume.marks.get(KEEP_DELETED_FOR, "")
+    setting = cluster.settings.get(volume.storage_class)
     try:
-        period = parse_period(cluster.settings.get(volume.storage_class) or copy)
+        period = parse_period(setting or copy)
     except SpecError as error:
-        raise SpecError(f"invalid {KEEP_DELETED_FOR}: {error}") from error
+        raise SpecError(f"invalid {KEEP_DELETED_FOR} on {'its class' if setting else 'the volume'}: {error}") from error
     with suppress(SpecError):  # The class has been corrected since.
         period = max(period, parse_period(copy))
     return math.ceil(period.total_seconds())
 
 
-def _extend_period(volume: Volume, now: datetime) -> int:
-    """Return the period that has been promised, plus the time by which the user has postponed the deadline."""
+def _find_requested_deadline(volume: Volume) -> datetime | None:
+    """Return the last deadline that the user has set, or None if there is none."""
     saved = volume.countdown
-    if saved is not None and saved.claim_uid != volume.claim_uid:
-        return 0
-    promised, published = (saved.period_seconds, saved.deadline) if saved else (0, now)
-    text = volume.marks.get(ERASE_AFTER, ERASE_NOW)
+    text = volume.marks.get(ERASE_AFTER)
+    if text is None or is_erase_now(volume.marks) or (saved and text == format_timestamp(saved.deadline)):
+        return saved.requested if saved else None
     try:
-        requested = published if text.strip().lower() == ERASE_NOW else parse_deadline(text)
+        return parse_deadline(text)
     except SpecError as error:
         raise SpecError(f"invalid {ERASE_AFTER}: {error}") from error
-    return promised + max(0, math.ceil((requested - published).total_seconds()))
+
+
+def _extend_period(volume: Volume, requested: datetime | None, now: datetime) -> int:
+    """Return the period that has been promised, plus the time by which the user has just postponed the deadline."""
+    saved = volume.countdown
+    if saved is None or saved.claim_uid != volume.claim_uid:
+        return _count_seconds(now, requested or now)
+    is_new = requested is not None and requested != saved.requested
+    return saved.period_seconds + (_count_seconds(saved.deadline, requested or now) if is_new else 0)
+
+
+def _count_seconds(start: datetime, end: datetime) -> int:
+    return max(0, math.ceil((end - start).total_seconds()))
 
 
 def _choose_marks(volume: Volume, action: Action) -> tuple[str, Mapping[str, str | None]]:
@@ -203,7 +217,10 @@ def _choose_marks(volume: Volume, action: Action) -> tuple[str, Mapping[str, str
         case Hold(setting=setting):
             # The controller manager adds MIGRATED_TO again after the volume is handed back.
             held = {PROVISIONED_BY: HELD_PREFIX + (own[PROVISIONED_BY] or ""), MIGRATED_TO: None}
-            return PROTECTED, {**own, **held, KEEP_DELETED_FOR: setting}
+            # A date that the user has set in advance applies once the claim is deleted.
+            is_advance = volume.countdown is None and not is_erase_now(volume.marks)
+            deadline = volume.marks.get(ERASE_AFTER) if is_advance else None
+            return PROTECTED, {**own, **held, KEEP_DELETED_FOR: setting, ERASE_AFTER: deadline}
         case Wait(countdown=countdown):
             return WAITING, {ERASE_AFTER: format_timestamp(countdown.deadline), COUNTDOWN: format_countdown(countdown)}
         case Pause():

@@ -41,6 +41,8 @@ class Countdown:
     deadline: datetime
     #: etcd's revision at the last update. A countdown is void after a restore.
     revision: int
+    #: The last deadline that the user has asked for, or None if there is none. The wall clock must pass it too.
+    requested: datetime | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -59,8 +61,8 @@ class Volume:
     claim_name: str
     #: "" if the volume has no claim, or is only reserved for a name.
     claim_uid: str
-    #: False if nothing erases the disk anyway.
-    has_provisioner: bool
+    #: True if a CSI driver erases the disk. Other provisioners may ignore a hold.
+    is_csi: bool
     #: The value of `STATE_LABEL`, or "".
     state: str
     #: The annotations that the grace period reads or writes.
@@ -102,7 +104,7 @@ def parse_volume(document: Document) -> Volume:
         claim_namespace=claim.get("namespace", ""),
         claim_name=claim.get("name", ""),
         claim_uid=claim.get("uid", ""),
-        has_provisioner=PROVISIONED_BY in annotations or "csi" in spec,
+        is_csi="csi" in spec or {PROVISIONED_BY, MIGRATED_TO} <= annotations.keys(),
         state=(metadata.get("labels") or {}).get(STATE_LABEL, ""),
         marks={name: annotations[name] for name in _MARKS if name in annotations},
         countdown=_parse_countdown(annotations.get(COUNTDOWN, "")),
@@ -122,11 +124,6 @@ def is_ephemeral(claim: Document) -> bool:
     name = claim["metadata"]["name"]
     pods = (owner["name"] for owner in claim["metadata"].get("ownerReferences") or () if owner["kind"] == "Pod")
     return any(name.startswith(f"{pod}-") and not name.endswith(f"-{pod}") for pod in pods)
-
-
-def is_wanted_by(volume: Volume, claim: Document) -> bool:
-    """Return True if an existing claim is bound to a volume, or waits to be bound to it."""
-    return bool(claim["metadata"]["uid"] == volume.claim_uid or claim["spec"].get("volumeName") == volume.name)
 
 
 def _parse_countdown(text: str) -> Countdown | None:

@@ -9,11 +9,11 @@ from datetime import UTC, datetime, timedelta
 from agents.errors import AgentError, NotFoundError, RefusedError, SpecError
 from agents.kube._grace_period import (
     ERASE_AFTER,
-    ERASE_NOW,
     STATE_LABEL,
     VOLUMES_PATH,
     WAITING,
     get_annotations,
+    is_erase_now,
     is_held,
     parse_deadline,
 )
@@ -83,7 +83,7 @@ def _build_postponement(volume: Document) -> Document | None:
     text = annotations.get(ERASE_AFTER, "")
     later = datetime.now(UTC) + _POSTPONEMENT
     try:
-        is_near = text.strip().lower() == ERASE_NOW or parse_deadline(text) < later - _POSTPONEMENT / 2
+        is_near = is_erase_now(annotations) or parse_deadline(text) < later - _POSTPONEMENT / 2
     except SpecError:
         return None  # protokube does not erase a volume without a valid deadline.
     return (

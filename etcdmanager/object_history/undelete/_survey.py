@@ -55,7 +55,7 @@ class Survey:
 def take_survey(client: ParallelClient, candidates: Sequence[Candidate]) -> Survey:
     """Read the candidates and their volumes."""
     live = read_live_objects(client, candidates)
-    revivable = list_revivable_volumes(live)
+    revivable = list_revivable_volumes(live, {each.key for each in candidates})
     live = assume_revived(live, revivable)
     plan = build_plan(candidates, live)
     missing = {step.key for step in plan.steps if step.action is Action.CREATE}

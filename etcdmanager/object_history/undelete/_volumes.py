@@ -28,14 +28,16 @@ def assume_retained(live: LiveObjects, volumes: Collection[ObjectKey]) -> LiveOb
     return replace(live, objects={**live.objects, **changed})
 
 
-def list_revivable_volumes(live: LiveObjects) -> list[ObjectKey]:
+def list_revivable_volumes(live: LiveObjects, selected: Collection[ObjectKey]) -> list[ObjectKey]:
     """Return the terminating volumes that only their grace period keeps, because their claim is deleted too."""
 
-    def is_in_use(volume: Document) -> bool:
-        claim = live.objects.get(key) if (key := find_claim_key(volume)) else None
-        return claim is not None and get_uid(claim) == volume["spec"]["claimRef"].get("uid")
+    def is_needed_and_unused(key: ObjectKey, volume: Document) -> bool:
+        if (claim := find_claim_key(volume)) and claim in selected:
+            return claim not in live.objects or get_uid(live.objects[claim]) != volume["spec"]["claimRef"].get("uid")
+        return key in selected and get_field(volume, "status", "phase") == "Released"
 
-    return [key for key, each in live.terminating.items() if is_held(get_annotations(each)) and not is_in_use(each)]
+    held = ((key, each) for key, each in live.terminating.items() if is_held(get_annotations(each)))
+    return [key for key, each in held if is_needed_and_unused(key, each)]
 
 
 def assume_revived(live: LiveObjects, volumes: Collection[ObjectKey]) -> LiveObjects:

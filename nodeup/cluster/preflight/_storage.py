@@ -5,8 +5,7 @@ from __future__ import annotations
 import shlex
 from collections.abc import Iterator, Sequence
 
-from agents.errors import SpecError
-from agents.kube._grace_period import KEEP_DELETED_FOR, get_setting, parse_period
+from agents.kube._grace_period import KEEP_DELETED_FOR, check_period, get_setting
 from agents.kube.api import Document
 from agents.values.names import format_names
 from nodeup.cluster.preflight.report import Finding, Severity
@@ -21,7 +20,10 @@ def check_storage_classes(classes: Sequence[Document]) -> Iterator[Finding]:
     for storage_class in classes:
         name = storage_class["metadata"]["name"]
         if setting := get_setting(storage_class):
-            yield from _check_period(name, setting)
+            if problem := check_period(setting):
+                message = f"StorageClass {name} {problem}"
+                fix = _format_command("--overwrite", name)
+                yield Finding(severity=Severity.NOTE, check="grace-period", message=message, fix=fix)
         elif storage_class.get("reclaimPolicy") == "Delete" and storage_class["provisioner"] != _NO_PROVISIONER:
             erasing.append(name)
     if erasing:
@@ -33,18 +35,6 @@ def check_storage_classes(classes: Sequence[Document]) -> Iterator[Finding]:
                 f"data: {format_names(erasing)}"
             ),
             fix=f"once the control plane runs these agents, keep such disks for a week: {_format_command(*erasing)}",
-        )
-
-
-def _check_period(name: str, setting: str) -> Iterator[Finding]:
-    try:
-        parse_period(setting)
-    except SpecError as error:
-        yield Finding(
-            severity=Severity.NOTE,
-            check="grace-period-invalid",
-            message=f"StorageClass {name} keeps deleted disks without a deadline: {error}",
-            fix=_format_command("--overwrite", name),
         )
 
 

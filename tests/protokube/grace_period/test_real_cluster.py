@@ -135,7 +135,8 @@ def test_disk_of_a_forcibly_removed_volume_is_reported_and_can_come_back(storage
     orphans = manifest("ConfigMap", ORPHANS_NAME, "kube-system")
     wait_until(lambda: storage.cluster.find(orphans))
     assert storage.cluster.get(orphans)["data"] == {volume: f"{storage.disks[volume]} (1Gi) of claim forced/data"}
-    storage.cluster.undelete(f"pv/{volume}", "pvc/data", "--namespace=forced", *CONFIRM)
+    output = storage.cluster.undelete(f"pv/{volume}", "pvc/data", "--namespace=forced", *CONFIRM, code=2)
+    assert f"its disk {storage.disks[volume]}, if that was deleted in the cloud" in output
     assert storage.wait_until_bound("forced") == volume
 
 
@@ -161,10 +162,10 @@ def test_mistyped_period_is_reported_and_keeps_the_disk(storage):
     storage.wait_for_state(volume, "waiting")
 
     assert "could mean minutes or months" in storage.kubectl("describe", "storageclass", "typo")
-    wait_until(lambda: len(storage.controller.summary.problems) == 2)
+    wait_until(lambda: f"volume {volume} is kept without a deadline" in str(storage.controller.summary.problems))
     storage.annotate_class("typo", "1s")
     storage.wait_until_erased(volume)
-    wait_until(lambda: not storage.controller.summary.problems)
+    wait_until(lambda: "without a deadline" not in str(storage.controller.summary.problems))
 
 
 @pytest.mark.parametrize("writer", ["kubectl-annotate", "kubectl-edit", "kubectl-client-side-apply"])

@@ -7,8 +7,17 @@ from datetime import timedelta
 
 import pytest
 
-from agents.errors import SpecError
-from agents.kube._grace_period import COUNTDOWN, ERASE_AFTER, PROVISIONED_BY, STATE_LABEL, is_held, parse_period
+from agents.errors import SpecError, TransientError
+from agents.kube._grace_period import (
+    COUNTDOWN,
+    ERASE_AFTER,
+    KEEP_DELETED_FOR,
+    PROVISIONED_BY,
+    STATE_LABEL,
+    is_held,
+    parse_period,
+)
+from protokube._grace_period.classes import list_problems
 from protokube._grace_period.inventory import Inventory
 from protokube._grace_period.rules import ClusterView, Wait
 from protokube._grace_period.volume import parse_volume
@@ -129,6 +138,54 @@ def test_claim_that_waits_for_the_volume_prevents_the_erasure(waiting):
     assert not waiting.is_erased
 
 
+def test_claim_with_another_name_prevents_the_erasure_too(waiting):
+    metadata = {"namespace": "elsewhere", "name": "rescue"}
+    waiting.other_claims.append({"metadata": metadata, "spec": {"volumeName": "pv"}, "status": {"phase": "Pending"}})
+    waiting.settle(8 * DAY)
+    assert not waiting.is_erased
+
+
+def test_users_deadline_holds_if_it_was_set_while_the_clock_was_ahead(waiting):
+    clock = waiting.managers[0].clock
+    clock.jump(timedelta(days=10))
+    waiting.settle(DAY)
+    annotate(waiting, ERASE_AFTER, "2026-01-31T00:00:00Z")
+    waiting.settle()
+    clock.jump(timedelta(days=-10))
+    assert_erased_after(waiting, 29 * DAY)
+
+
+def test_deadline_can_be_set_before_the_claim_is_deleted():
+    world = World()
+    world.settle()
+    annotate(world, ERASE_AFTER, "2026-01-31T00:00:00Z")
+    world.settle()
+    world.delete_claim()
+    assert_erased_after(world, 30 * DAY)
+
+
+def test_volume_of_another_kind_of_provisioner_is_reported_instead_of_held():
+    world = World()
+    world.update({"spec": {"csi": None, "local": {"path": "/mnt/disks/1"}}})
+    world.settle()
+    storage_class = {"metadata": {"name": "default", "annotations": {KEEP_DELETED_FOR: "7s"}}}
+
+    assert not is_held(world.annotations)
+    assert list(list_problems(storage_class, [parse_volume(world.volume)])) == [
+        "StorageClass default keeps deleted disks for only 7s",
+        "StorageClass default has volumes that get no grace period, because they do not belong to a CSI driver",
+    ]
+
+
+def test_ephemeral_volume_is_protected_after_its_claim_has_lost_its_owner():
+    world = World()
+    world.claim["metadata"] |= {"name": "job-cache", "ownerReferences": [{"kind": "Pod", "name": "job"}]}
+    world.settle()
+    del world.claim["metadata"]["ownerReferences"]
+    world.settle(600)
+    assert is_held(world.annotations)
+
+
 def test_disk_that_another_volume_uses_is_retained(waiting):
     imported = copy.deepcopy(World().volume)
     imported["metadata"]["name"] = "imported"
@@ -196,10 +253,19 @@ def test_deleted_volume_is_reported_once_unless_a_copy_replaces_it(waiting, is_r
     inventory = Inventory(clock)
     inventory.put(volume := parse_volume(waiting.volume))
     inventory.remove(volume.name)
-    assert inventory.take_orphans() == []
+    assert take_orphans(inventory) == []
     if is_replaced:
         inventory.put(volume)
     clock.advance(timedelta(seconds=10))
+    with pytest.raises(TransientError), inventory.taking_orphans():
+        raise TransientError("the record was not written")
+    assert inventory.has_work
 
-    assert inventory.take_orphans() == ([] if is_replaced else [volume])
-    assert inventory.take_orphans() == []
+    assert take_orphans(inventory) == ([] if is_replaced else [volume])
+    assert take_orphans(inventory) == []
+    assert inventory.has_work == is_replaced
+
+
+def take_orphans(inventory):
+    with inventory.taking_orphans() as orphans:
+        return orphans

@@ -15,6 +15,7 @@ from agents.errors import ConflictError, NotFoundError
 from agents.kube._grace_period import KEEP_DELETED_FOR, PROVISIONED_BY, get_setting
 from etcdmanager.object_history.objects.names import ObjectKey
 from etcdmanager.object_history.undelete._kinds._claim import build_binding_patch
+from protokube._grace_period.claims import Claims
 from protokube._grace_period.executor import Executor
 from protokube._grace_period.inventory import Inventory
 from protokube._grace_period.notices import Notices
@@ -48,6 +49,7 @@ class World:
             "status": {"phase": "Bound"},
         }
         self.other_volumes = []
+        self.other_claims = []
         self.managers = [Manager(self), Manager(self)]
 
     @property
@@ -63,6 +65,10 @@ class World:
         if self.claim is None:
             raise NotFoundError(path)
         return self.claim
+
+    def iter_objects(self, path):
+        assert path == "/api/v1/persistentvolumeclaims"
+        return self.other_claims
 
     def create(self, path, document):
         assert path.endswith("/events")
@@ -132,7 +138,7 @@ class Manager:
 
     def restart(self):
         self._inventory = Inventory(self.clock)
-        self._executor = Executor(Notices(self.clock))
+        self._executor = Executor(Claims(self.clock), Notices(self.clock))
         self._cluster = ClusterView(settings={}, revision=0)
         #: False until the first list, and after a restore, which ends every connection to the API server.
         self.is_connected = False

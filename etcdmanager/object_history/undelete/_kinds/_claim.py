@@ -101,7 +101,7 @@ class Claim(Handler):
         step = _plan_data_source(step, is_fulfilled=bool(name) and not candidate.may_rerun)
         if not name:
             return step
-        if volume is None or _is_free_for(volume, step.key):
+        if volume is None or (_is_free_for(volume, step.key) and get_field(volume, "status", "phase") != "Available"):
             step = replace(step, erased_volume=volume or candidate.volume or {"metadata": {"name": name}, "spec": {}})
         return replace(step, losses=(_describe_loss(name, volume, step.key),))
 

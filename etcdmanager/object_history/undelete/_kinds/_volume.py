@@ -5,7 +5,7 @@ from __future__ import annotations
 import copy
 from dataclasses import replace
 
-from agents.kube._grace_period import STATE_LABEL, hand_back
+from agents.kube._grace_period import STATE_LABEL, get_disk_id, hand_back
 from etcdmanager.object_history.objects.names import ObjectKey
 from etcdmanager.object_history.undelete._handler import Handler, Stage, Surroundings
 from etcdmanager.object_history.undelete._volumes import RETAIN_PATCH, find_claim_key, is_retained, keeps_data
@@ -48,6 +48,10 @@ class Volume(Handler):
         if claim := self._find_live_claim(candidate, live):
             # A claim that was bound before is Lost until its volume has the claim's UID.
             spec["claimRef"]["uid"] = get_uid(claim)
+        if not is_retained(candidate.last) and get_field(candidate.last, "status", "phase") == "Released":
+            # protokube has reported this disk as orphaned, and has advised deleting it.
+            loss = f"its disk {get_disk_id(manifest)}, if that was deleted in the cloud; check that it exists"
+            step = replace(step, losses=(*step.losses, loss))
         if is_retained(manifest):
             return step
         spec |= RETAIN_PATCH["spec"]

@@ -43,7 +43,7 @@ def keep_volumes(states: States, kind: Kind) -> Objects:
     for name, old in backup.items():
         if name in latest:
             volumes[name] = _merge_versions(states, old, latest[name])
-        elif _get_disk(old) in by_disk or _may_survive_without_claim(states, old):
+        elif _get_disk(old) in by_disk or _may_survive_without_claim(states, old) or _is_orphaned(states, old):
             # The disk has been imported as another volume, or it is not known to be erased.
             volumes[name] = _retain(old)
         elif _has_claim(states, old) or not (old.is_terminating or _would_be_erased(states, old)):
@@ -185,9 +185,7 @@ def _is_disk_erased(states: States, claim: KubeObject) -> bool:
     if old is None or old.name in states.latest[Kind.VOLUME]:
         return False
     last = states.find_last_version(Kind.VOLUME, old)
-    if last is None:
-        return _is_deletable(old)
-    return _is_being_erased(last) and not is_held(last.body.metadata.annotations)
+    return _is_deletable(old) if last is None else _is_being_erased(last)
 
 
 def _may_survive_without_claim(states: States, old: KubeObject) -> bool:
@@ -196,6 +194,12 @@ def _may_survive_without_claim(states: States, old: KubeObject) -> bool:
     is_superseded = states.result[Kind.CLAIM].get(name) is not states.backup[Kind.CLAIM].get(name)
     is_replaced = name in states.result[Kind.CLAIM] and not is_owned_by_pod(states.result[Kind.CLAIM][name])
     return is_superseded and is_replaced and states.find_last_version(Kind.VOLUME, old) is None
+
+
+def _is_orphaned(states: States, old: KubeObject) -> bool:
+    """Return True if a volume without a claim was deleted during its grace period, so that nothing erased its disk."""
+    last = states.find_last_version(Kind.VOLUME, old)
+    return last is not None and is_held(last.body.metadata.annotations) and not _has_claim(states, old)
 
 
 def _is_being_erased(volume: KubeObject) -> bool:

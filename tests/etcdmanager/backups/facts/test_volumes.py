@@ -7,8 +7,10 @@ import itertools
 import pytest
 
 from agents.kube._grace_period import HELD_PREFIX, PROVISIONED_BY
+from etcdmanager.stored.backups._facts.comparison import compare
 from etcdmanager.stored.backups._facts.kinds import Kind
-from tests.etcdmanager.backups.facts.documents import apply_to_values, encode_document
+from etcdmanager.stored.backups._facts.merge import apply_rules
+from tests.etcdmanager.backups.facts.documents import NOW, apply_to_values, build_side, encode_document
 
 pytestmark = pytest.mark.extended
 
@@ -57,6 +59,16 @@ def test_no_disk_is_erased_unless_that_had_begun_before_the_restore():
         assert "disk" in result[Kind.VOLUME] or not new, (old, new)
         erased_by_exact_restore += _will_erase(backup) and not _will_erase(latest)
     assert erased_by_exact_restore
+
+
+def test_waiting_volume_whose_object_was_removed_comes_back_retained():
+    waiting = _build_state("Delete", "1", "released", is_held=True)
+    states = compare(build_side(waiting), build_side(_build_state(), 2), step=0, now=NOW)
+    states.final[Kind.VOLUME].update(states.backup[Kind.VOLUME])
+
+    apply_rules(states)
+
+    assert states.result[Kind.VOLUME]["disk"].body.spec.persistentVolumeReclaimPolicy == "Retain"
 
 
 @pytest.mark.parametrize(("old", "phase"), [(("Delete", "1"), "Bound"), ((), "Released")])
