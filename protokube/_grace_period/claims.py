@@ -14,6 +14,7 @@ from protokube._grace_period.volume import Volume, is_ephemeral
 _EPHEMERAL_SECONDS = 300
 #: A list of all claims is reused for this multiple of the time that it took, which limits its share of the load.
 _LIST_REUSE_FACTOR = 20
+_MAX_LIST_REUSE_SECONDS = 60
 
 
 class Claims:
@@ -31,6 +32,11 @@ class Claims:
         """Return True if the claim that a volume refers to exists."""
         claim = _find_claim(api, volume)
         return claim is not None and claim["metadata"]["uid"] == volume.claim_uid
+
+    def is_intact(self, api: KubeApi, volume: Volume) -> bool:
+        """Return True if the claim that a volume refers to exists, and its deletion has not begun."""
+        metadata = (_find_claim(api, volume) or {}).get("metadata", {})
+        return metadata.get("uid") == volume.claim_uid and "deletionTimestamp" not in metadata
 
     def is_ephemeral(self, api: KubeApi, volume: Volume) -> bool:
         """Return True if a volume is a pod's ephemeral volume."""
@@ -52,7 +58,8 @@ class Claims:
                 for each in api.iter_objects("/api/v1/persistentvolumeclaims")
                 if each["spec"].get("volumeName") and each["status"].get("phase") != "Bound"
             }
-            self._requests_expire_at = started + (self._clock.monotonic() - started) * _LIST_REUSE_FACTOR
+            duration = self._clock.monotonic() - started
+            self._requests_expire_at = started + duration + min(duration * _LIST_REUSE_FACTOR, _MAX_LIST_REUSE_SECONDS)
         return self._requests.get(volume.name, "")
 
 

@@ -159,7 +159,7 @@ class GracePeriodController:
         """Return a problem if the record cannot be written. The next pass then tries again."""
         try:
             with self._inventory.taking_orphans() as orphans:
-                self._notices.record_orphans(api, orphans)
+                self._notices.record_orphans(api, orphans, self._inventory.has_disk)
         except AgentError as error:
             return [f"failed to record the disks of deleted volumes in the ConfigMap {ORPHANS_NAME}: {error}"]
         return []
@@ -212,7 +212,10 @@ class GracePeriodController:
         except ThrottledError as error:
             self._clock.sleep(min(error.retry_after, self._interval))
         except AgentError as error:
-            self._problems[volume.name] = f"failed to update the grace period of volume {volume.name}: {error}"
+            message = f"failed to update the grace period of volume {volume.name}: {error}"
+            if not self._problems:  # One Event is enough if a policy rejects the patches of all volumes.
+                self._notices.warn(api, "PersistentVolume", volume.name, volume.uid, message)
+            self._problems[volume.name] = message
 
     def _summarize(self, class_problems: Sequence[str]) -> None:
         states = [volume.state for volume in self._inventory.list_volumes()]

@@ -8,7 +8,7 @@ from agents.kube._grace_period import VOLUMES_PATH
 from agents.kube.api import KubeApi
 from protokube._grace_period.claims import Claims
 from protokube._grace_period.notices import Notices
-from protokube._grace_period.rules import Action, Expire, Hold, Pause, Retain, Wait, build_patch
+from protokube._grace_period.rules import Action, Expire, HandBack, Hold, Pause, Retain, Wait, build_patch
 from protokube._grace_period.volume import Volume, parse_volume
 
 log = logging.getLogger(__name__)
@@ -53,6 +53,8 @@ class Executor:
         match action:
             case Hold() if not volume.is_held:
                 return self._claims.is_ephemeral(api, volume)
+            case HandBack() if volume.is_held and volume.policy == "Delete" and volume.claim_uid:
+                return not self._claims.is_intact(api, volume)
             case Wait(countdown=countdown) if not countdown.elapsed_seconds:
                 return self._claims.exists(api, volume)
             case Expire() if claim := self._claims.find_request(api, volume):

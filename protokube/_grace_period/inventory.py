@@ -41,6 +41,10 @@ class Inventory:
         """Return a volume, or None if it does not exist."""
         return found.volume if (found := self._volumes.get(name)) else None
 
+    def has_disk(self, disk: str) -> bool:
+        """Return True if a volume has this disk."""
+        return self._disks[disk] > 0
+
     def put(self, volume: Volume) -> None:
         """Record a new version of a volume."""
         since = self._clock.monotonic()
@@ -91,5 +95,5 @@ class Inventory:
         """Provide the held volumes whose object is gone, and forget them unless the block fails."""
         limit = self._clock.monotonic() - _REPLACEMENT_SECONDS
         due = [each.volume for each in self._deleted if each.since <= limit]
-        yield [each for each in due if not self.find(each.name) and not (each.disk and self._disks[each.disk])]
+        yield [each for each in due if not self.has_disk(each.disk)]
         del self._deleted[: len(due)]

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 from agents.clock import Clock
-from agents.errors import AgentError, NotFoundError
+from agents.errors import AgentError, NotFoundError, none_on_error
 from agents.kube.api import KubeApi
 from agents.values.timestamps import format_second
 from protokube._grace_period.volume import Volume
@@ -54,17 +54,20 @@ class Notices:
         except AgentError as error:
             log.warning("failed to create an Event for %s %s: %s", kind, name, error)
 
-    def record_orphans(self, api: KubeApi, volumes: Sequence[Volume]) -> None:
-        """Report disks that nothing will erase. Their entries in the ConfigMap stay until the user removes them."""
+    def record_orphans(self, api: KubeApi, volumes: Sequence[Volume], is_used: Callable[[str], bool]) -> None:
+        """Report disks that nothing will erase, and withdraw the entries of disks that have a volume again."""
+        path = f"{_CONFIG_MAPS}/{ORPHANS_NAME}"
+        record = none_on_error(NotFoundError, lambda: api.get(path))
+        entries = (record or {}).get("data", {})
+        data: dict[str, str | None] = {name: None for name, text in entries.items() if is_used(text.partition(" (")[0])}
         for volume in volumes:
+            data[volume.name] = f"{volume.disk} ({volume.size}) of claim {volume.claim}"
             message = (
                 f"nothing will erase disk {volume.disk} of claim {volume.claim}, because its PersistentVolume is gone; "
-                f"delete the disk in the cloud, or run: etcd-manager undelete persistentvolume/{volume.name}"
+                f"to bring that back, run: etcd-manager undelete persistentvolume/{volume.name}"
             )
             self.warn(api, "PersistentVolume", volume.name, volume.uid, message)
-        if not (data := {each.name: f"{each.disk} ({each.size}) of claim {each.claim}" for each in volumes}):
-            return
-        try:
-            api.patch(f"{_CONFIG_MAPS}/{ORPHANS_NAME}", {"data": data})
-        except NotFoundError:
+        if data and record:
+            api.patch(path, {"data": data})
+        elif data:
             api.create(_CONFIG_MAPS, {"metadata": {"name": ORPHANS_NAME}, "data": data})

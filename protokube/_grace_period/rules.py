@@ -66,7 +66,7 @@ class Hold:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class HandBack:
-    """Remove the marks from a volume that its provisioner would not erase now."""
+    """Remove the marks from a volume that would not be erased now. One whose claim is being deleted is exempt."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

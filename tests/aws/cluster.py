@@ -208,6 +208,7 @@ class Cluster:
         commands = (
             "tail -n 15 /var/log/cloud-init-output.log",
             "tail -n 30 /var/log/etcd.log",
+            "grep -s -m 2 -B 5 -A 40 -E '^(panic|fatal error|F[0-9]{4} )' /var/log/kube-apiserver.log",
             *(
                 f"journalctl --no-pager -n 40 -u '{unit}'"
                 for unit in ("kops-configuration", "protokube", "etcd-manager@main", "kubelet")

@@ -12,7 +12,7 @@ from agents.errors import NotFoundError, TransientError, none_on_error
 from agents.kube.resources import ApiDiscovery, ApiResource
 from etcdmanager.object_history.objects.names import ObjectKey
 from etcdmanager.object_history.undelete._field_managers import update_for_managers
-from etcdmanager.object_history.undelete._volumes import RETAIN_PATCH, is_retained, keeps_data
+from etcdmanager.object_history.undelete._volumes import RETAIN_PATCH, keeps_data
 from etcdmanager.object_history.undelete.client import ParallelClient, object_path
 from etcdmanager.object_history.undelete.model import (
     CLAIMS,
@@ -52,12 +52,12 @@ def find_endangered_volumes(
 
 
 def retain_volumes(client: ParallelClient, volumes: Iterable[ObjectKey]) -> None:
-    """Set the reclaim policy of the volumes to Retain. One failure does not stop the other updates."""
+    """Set the policy Retain on the volumes that have no grace period. One failure does not stop the others."""
 
     def retain(volume: ObjectKey) -> None:
         with suppress(NotFoundError):
             update_for_managers(
-                client, object_path(volume), lambda current: None if is_retained(current) else RETAIN_PATCH
+                client, object_path(volume), lambda current: None if keeps_data(current) else RETAIN_PATCH
             )
 
     client.run_all(retain, volumes)

@@ -28,7 +28,7 @@ from etcdmanager.object_history.undelete._verdict import (
     require_same_replacements,
 )
 from etcdmanager.object_history.undelete.client import ParallelClient
-from etcdmanager.object_history.undelete.model import Document, Plan, get_field
+from etcdmanager.object_history.undelete.model import Document, Plan, container_keys, get_field
 from etcdmanager.object_history.undelete.request import RecordedHistory, Request, list_candidates, omit_present
 from etcdmanager.object_history.undelete.scope import is_excluded
 
@@ -150,12 +150,18 @@ class Undelete:
             if endangered:
                 log.warning("%s", report.format_endangered_volumes(endangered))
             return
-        expiring = find_expiring_volumes(self._client, lambda claim: self._is_selected(claim, None))
+        expiring = find_expiring_volumes(self._client, self._may_come_back)
         if endangered or expiring:
             self._history.require_same_cluster(self._client)
         if endangered:
             self._retain(endangered)
         postpone_erasure(self._client, expiring)
+
+    def _may_come_back(self, claim: ObjectKey) -> bool:
+        """Only the search finds a claim's owners and labels, so this includes every claim of a selected namespace."""
+        scope = self._request.scope
+        is_possible = claim.namespace == scope.namespace or any(map(scope.may_contain, (claim, *container_keys(claim))))
+        return is_possible and not is_excluded(claim, self._request.excluded)
 
     def _is_selected(self, key: ObjectKey, terminating: Document | None) -> bool:
         """The labels of an object that is gone are unknown until the search has read them."""

@@ -28,6 +28,7 @@ _NOT_ELECTIONS = (
     "kube-system/apiserver-",
     "kube-system/kube-apiserver-",
     "kube-system/protokube-addons",
+    "kube-system/protokube-grace-period",
     "kube-system/node-agents-renewal",
 )
 

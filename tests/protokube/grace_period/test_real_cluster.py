@@ -88,7 +88,7 @@ def test_undelete_postpones_a_deadline_that_passes_while_it_runs(storage):
     first = storage.get_volume(volume)["metadata"]["annotations"][ERASE_AFTER]
 
     # The search finds nothing, so that the volume is still waiting afterwards.
-    storage.cluster.undelete("pvc/data", "--namespace=late", "--since=1s", *CONFIRM, code=5)
+    storage.cluster.undelete("statefulset/db", "--namespace=late", *CONFIRM, code=5)
 
     assert storage.get_volume(volume)["metadata"]["annotations"][ERASE_AFTER][:16] > first[:16]
     storage.cluster.undelete("pvc/data", "--namespace=late", *CONFIRM)
@@ -138,6 +138,7 @@ def test_disk_of_a_forcibly_removed_volume_is_reported_and_can_come_back(storage
     output = storage.cluster.undelete(f"pv/{volume}", "pvc/data", "--namespace=forced", *CONFIRM, code=2)
     assert f"its disk {storage.disks[volume]}, if that was deleted in the cloud" in output
     assert storage.wait_until_bound("forced") == volume
+    wait_until(lambda: not storage.cluster.get(orphans).get("data"))
 
 
 def test_ephemeral_volume_is_erased_at_once_and_removing_the_annotation_ends_the_grace_period(storage):

@@ -73,6 +73,16 @@ def test_bound_volume_is_handed_back_only_if_its_class_has_no_period(setting, re
     assert is_held(world.annotations) == remains
 
 
+def test_deletion_that_has_begun_keeps_its_grace_period_if_the_class_loses_it():
+    world = World()
+    world.settle()
+    world.claim["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z"
+    world.setting = ""
+    world.settle()
+    world.delete_claim()
+    assert_erased_after(world, 7 * DAY)
+
+
 def test_mistyped_setting_keeps_the_disk_until_it_is_corrected():
     world = World("3m")
     world.settle()

@@ -85,7 +85,9 @@ class Claim(Handler):
             spec["volumeName"] = name
             notes = (*step.notes, _describe_binding(volume))
             return replace(step, volume=name, requires=(volume_key(name),), notes=notes)
-        if name and volume is None and candidate.volume and keeps_data(candidate.volume):
+        # If a volume with a grace period is gone, that period has probably ended, even if the history lags behind.
+        has_outlived = is_retained if live.is_known else keeps_data
+        if name and volume is None and candidate.volume and has_outlived(candidate.volume):
             spec["volumeName"] = name
             if not live.is_known:
                 return replace(
@@ -103,7 +105,10 @@ class Claim(Handler):
             return step
         if volume is None or (_is_free_for(volume, step.key) and get_field(volume, "status", "phase") != "Available"):
             step = replace(step, erased_volume=volume or candidate.volume or {"metadata": {"name": name}, "spec": {}})
-        return replace(step, losses=(_describe_loss(name, volume, step.key),))
+        loss = _describe_loss(name, volume, step.key)
+        if volume is None and candidate.volume and keeps_data(candidate.volume):
+            loss += f". If the volume was removed before its deadline, run: etcd-manager undelete pv/{name}"
+        return replace(step, losses=(loss,))
 
     def plan_completion(self, step: Step, candidate: Candidate, live: LiveObjects) -> Step:
         key = self.find_reference(candidate)

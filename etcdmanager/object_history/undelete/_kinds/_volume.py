@@ -49,7 +49,7 @@ class Volume(Handler):
             # A claim that was bound before is Lost until its volume has the claim's UID.
             spec["claimRef"]["uid"] = get_uid(claim)
         if not is_retained(candidate.last) and get_field(candidate.last, "status", "phase") == "Released":
-            # protokube has reported this disk as orphaned, and has advised deleting it.
+            # protokube has reported this disk as orphaned, so its user may have deleted it.
             loss = f"its disk {get_disk_id(manifest)}, if that was deleted in the cloud; check that it exists"
             step = replace(step, losses=(*step.losses, loss))
         if is_retained(manifest):

@@ -150,7 +150,9 @@ def _merge_versions(states: States, old: KubeObject, new: KubeObject) -> KubeObj
         body = volume.copy_body()
         body.spec.persistentVolumeReclaimPolicy = "Retain"
         volume = volume.with_body(body)
-    return _retain(volume) if _would_be_erased(states, volume) else volume
+    # Whatever deleted the claim may do so again, and the backup is from before the grace period was turned on.
+    loses_grace = _is_being_erased(new) and _is_held(new) and not _is_held(volume)
+    return _retain(volume) if loses_grace or _would_be_erased(states, volume) else volume
 
 
 def _would_be_erased(states: States, volume: KubeObject) -> bool:
@@ -199,12 +201,16 @@ def _may_survive_without_claim(states: States, old: KubeObject) -> bool:
 def _is_orphaned(states: States, old: KubeObject) -> bool:
     """Return True if a volume without a claim was deleted during its grace period, so that nothing erased its disk."""
     last = states.find_last_version(Kind.VOLUME, old)
-    return last is not None and is_held(last.body.metadata.annotations) and not _has_claim(states, old)
+    return last is not None and _is_held(last) and not _has_claim(states, old)
 
 
 def _is_being_erased(volume: KubeObject) -> bool:
     """Return True if the provisioner erases the disk, now or after a grace period."""
     return _is_deletable(volume) and volume.body.status.phase == "Released"
+
+
+def _is_held(volume: KubeObject) -> bool:
+    return is_held(volume.body.metadata.annotations)
 
 
 def _is_deletable(volume: KubeObject) -> bool:

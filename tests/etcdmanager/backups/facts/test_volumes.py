@@ -61,6 +61,12 @@ def test_no_disk_is_erased_unless_that_had_begun_before_the_restore():
     assert erased_by_exact_restore
 
 
+def test_waiting_volume_is_retained_if_the_backup_has_no_grace_period():
+    states = apply_to_values(_build_state("Delete", "1"), _build_state("Delete", "1", "released", is_held=True))
+
+    assert states.result[Kind.VOLUME]["disk"].body.spec.persistentVolumeReclaimPolicy == "Retain"
+
+
 def test_waiting_volume_whose_object_was_removed_comes_back_retained():
     waiting = _build_state("Delete", "1", "released", is_held=True)
     states = compare(build_side(waiting), build_side(_build_state(), 2), step=0, now=NOW)
