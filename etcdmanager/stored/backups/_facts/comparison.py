@@ -19,6 +19,7 @@ from etcdmanager.stored.backups._facts.objects import Cipher, KubeObject, Side
 from etcdmanager.stored.backups._facts.sources import MemorySource
 from etcdmanager.stored.backups._facts.states import State, States
 from etcdmanager.stored.backups._facts.table import DECLARED_KINDS, KEPT_KINDS
+from etcdmanager.stored.backups._facts.volumes import is_waiting
 from etcdmanager.stored.backups.formats.keyspace import StoredValue
 
 #: The last values of deleted keys, oldest first. A key has none if it was deleted as the backup has it.
@@ -84,7 +85,7 @@ def list_history_keys(states: States) -> set[bytes]:
     volumes = {claim.body.spec.volumeName for claim in replaced_claims}
     declared = (old for kind in DECLARED_KINDS for old in iter_changed(states, kind))
     needed = chain(
-        (volume for volume in iter_gone(Kind.VOLUME) if volume.name in volumes),
+        (volume for volume in iter_gone(Kind.VOLUME) if volume.name in volumes or is_waiting(volume)),
         iter_gone(Kind.NAMESPACE),
         iter_gone(Kind.CRON_JOB),
         (pod for pod in iter_gone(Kind.POD) if pod.controller is None and not pod.is_opaque),

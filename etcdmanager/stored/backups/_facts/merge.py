@@ -25,6 +25,9 @@ from etcdmanager.stored.backups._facts.volumes import RETAINED_ANNOTATION
 Writes = Mapping[bytes, Callable[[], bytes] | None]
 #: The summary is part of documents that every reconcile pass reads.
 _MAX_NAMES = 200
+#: A running API server panics at its next compaction if this key is gone, and a backup from a cluster's first minutes
+#: lacks it. The value 0 stands for no compaction. See Compact in k8s.io/apiserver: pkg/storage/etcd3/compact.go.
+_COMPACTION_KEY = b"compact_rev_key"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -74,6 +77,8 @@ def merge(
         size_bytes = sum(one.header.size_bytes for one in differences.values() if one)
         if room.can_hold(size_bytes):
             writes = {key: one.encode if one else None for key, one in differences.items()}
+            if states.latest[Kind.API_SERVER]:
+                writes[_COMPACTION_KEY] = lambda: b"0"
             return Merged(writes=writes, summary=replace(_summarize(states), step=step, step_because=reason))
         reason = f"the latest objects take {size_bytes} bytes, which do not fit into etcd's quota"
     raise RefusedError(reason, code="S10-quota")

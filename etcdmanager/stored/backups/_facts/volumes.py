@@ -70,6 +70,11 @@ def list_switched_claims(states: States) -> set[str]:
     return switched
 
 
+def is_waiting(volume: KubeObject) -> bool:
+    """Return True if a volume has lost its claim, and is in its grace period."""
+    return not volume.is_opaque and _is_being_erased(volume) and _is_held(volume)
+
+
 def list_claim_names(pod: KubeObject) -> list[str]:
     """Return NAMESPACE/NAME of each claim that a pod mounts, except ephemeral ones."""
     return [f"{pod.namespace}/{name}" for name in pod.pod.claims]
@@ -151,7 +156,7 @@ def _merge_versions(states: States, old: KubeObject, new: KubeObject) -> KubeObj
         body.spec.persistentVolumeReclaimPolicy = "Retain"
         volume = volume.with_body(body)
     # Whatever deleted the claim may do so again, and the backup is from before the grace period was turned on.
-    loses_grace = _is_being_erased(new) and _is_held(new) and not _is_held(volume)
+    loses_grace = is_waiting(new) and not _is_held(volume)
     return _retain(volume) if loses_grace or _would_be_erased(states, volume) else volume
 
 
