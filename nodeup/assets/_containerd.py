@@ -20,6 +20,7 @@ from agents.host.containerd import read_containerd_socket
 from agents.host.os_errors import translate_os_errors
 from agents.host.protocol import Host
 from agents.host.rooted import RootedHost
+from nodeup._activity import awaiting_program
 from nodeup.assets.registry import parse_reference
 from nodeup.assets.registry_access import RegistryAccess
 from nodeup.resources.ctr import build_ctr_command
@@ -48,7 +49,8 @@ def pull_image(host: Host, image: str, access: RegistryAccess) -> None:
     reference = parse_reference(image)
     # The kubelet also goes ahead if a credential provider fails, because a mirror may need no credentials.
     login = none_on_error(AgentError, lambda: access.find_kubelet_login(reference.registry, reference.repository))
-    with ContainerRuntimeClient(host.local_path(read_containerd_socket(host))) as runtime:
+    socket = host.local_path(read_containerd_socket(host))
+    with ContainerRuntimeClient(socket) as runtime, awaiting_program(image, _PULL_TIMEOUT):
         runtime.pull_image(image, login.pair if login else None, timeout=_PULL_TIMEOUT)
 
 

@@ -29,6 +29,7 @@ from agents.host.atomic import sync_directory
 from agents.host.os_errors import translate_os_errors
 from agents.values._counts import count_of
 from agents.values.sizes import format_size
+from nodeup._activity import report_transfer
 from nodeup.assets.transport import OFFLINE, DownloadStream, DownloadTransport
 
 #: Time after which the next mirror is tried in parallel with a slow one. A healthy mirror starts sending within a
@@ -329,6 +330,7 @@ class _DownloadAttempt:
             hasher.update(chunk)
             self.received += len(chunk)
             written += len(chunk)
+            report_transfer(self._sha256 or self.url, written)
             if written - flushed >= WRITE_BACK_BYTES:
                 # On Linux, DONTNEED starts write-back of dirty pages without dropping them (see generic_fadvise).
                 os.posix_fadvise(file.fileno(), flushed, written - flushed, os.POSIX_FADV_DONTNEED)

@@ -21,6 +21,7 @@ from typing import IO, TypeVar
 from agents.codec.documents import parse_json
 from agents.errors import AccessError, DeadlineError, NotFoundError, SpecError, TransientError, VerificationError
 from agents.net.http import HttpClient, HTTPError, HTTPException, HTTPResponse
+from nodeup._activity import report_transfer
 from nodeup.assets._registry_trust import load_registry_trust
 from nodeup.assets.mirrors import ANY_REGISTRY, get_api_root
 from nodeup.assets.registry_access import RegistryAccess, RegistryLogin
@@ -182,6 +183,7 @@ class RegistryClient:
                 if (size + len(chunk)) >> 20 > size >> 20:
                     deadline = time.monotonic() + BLOB_TIMEOUT.total_seconds()
                 size += len(chunk)
+                report_transfer(blob.digest, size)
                 if size > limit_bytes:
                     raise VerificationError(
                         f"layer {blob.digest} is larger than {limit_bytes >> 20} MiB", code="image-digest"

@@ -52,7 +52,7 @@ UNIT_ORDER = (
 _ASSETS_FOR_KUBELET = ("kubelet", "cni-plugins-", "ecr-credential-provider-", "auth-provider-gcp")
 
 _MKFS_PACKAGES = {"xfs": "xfsprogs", "btrfs": "btrfs-progs"}
-_PACKAGE_MANAGER_DIRECTORIES = frozenset({"/var", "/var/lib", "/var/cache", "/var/log"})
+_PACKAGE_MANAGER_DIRECTORIES = frozenset({"/var", "/var/lib"})
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -13,6 +13,7 @@ from agents.host.command import build_clean_environment
 from agents.host.local import LocalHost
 from agents.host.os_errors import convert_os_error
 from agents.host.protocol import CommandResult, Host
+from nodeup._activity import awaiting_program
 
 #: A command is killed if its progress is the same at both ends of this period.
 STALL_TIMEOUT = timedelta(minutes=5)
@@ -61,12 +62,14 @@ def run_while_progressing(
 
 def _await_exit(process: subprocess.Popen[bytes], read_progress: Callable[[], object], period: timedelta) -> str | None:
     """Return the process's standard error once it has exited, or None if it has stalled."""
-    previous = object()
-    while (stderr := _read_until_exit(process, period)) is None:
+    previous: object = "its start"
+    while True:
+        with awaiting_program(f"{process.args!r} after {previous!r}", period):
+            if (stderr := _read_until_exit(process, period)) is not None:
+                return stderr
         if (progress := read_progress()) == previous and process.poll() is None:
             return None
         previous = progress
-    return stderr
 
 
 def _read_until_exit(process: subprocess.Popen[bytes], timeout: timedelta) -> str | None:

@@ -20,6 +20,7 @@ from agents.host.atomic import open_descriptor
 from agents.host.disk_data import find_first_data_sector
 from agents.host.os_errors import translate_os_errors
 from agents.host.protocol import Host
+from nodeup._activity import awaiting_program
 
 log = logging.getLogger(__name__)
 
@@ -80,7 +81,8 @@ def format_disk(host: Host, device: str, filesystem: str, options: Sequence[str]
     if filesystem in EXT_FILESYSTEMS:
         _write_first_sector(host, device, MARKER)
     command = build_mkfs_command(device, filesystem, options, has_signature=has_signature)
-    result = host.run(command, timeout=FORMAT_TIMEOUT)
+    with awaiting_program(device, FORMAT_TIMEOUT):
+        result = host.run(command, timeout=FORMAT_TIMEOUT)
     if options and result.exit_code > 0:
         # Upstream ignores formatOptions, so invalid ones do not keep its node from starting.
         log.warning("formatting %s without its formatOptions: %s", device, result.failure_message)

@@ -16,6 +16,7 @@ from agents.errors import AgentError, BusyError, NotFoundError, RefusedError, Sp
 from agents.host.protocol import CommandResult, Host
 from agents.host.reading import list_names_if_exists, read_text_if_exists
 from agents.waiting import no_delays, poll
+from nodeup._activity import awaiting_program
 from nodeup.resources._dpkg_states import is_configured, parse_unfinished, select_half_removed, select_half_unpacked
 from nodeup.resources._follow_up import FollowUpError
 from nodeup.resources.file_locks import find_lock_holder
@@ -49,6 +50,8 @@ _DPKG_JOURNAL = "/var/lib/dpkg/updates"
 DPKG_CONFIGURE = ("dpkg", "--force-confdef", "--force-confold", "--configure", "-a")
 _KEEP_CONFIGURATION = ("-o", "Dpkg::Options::=--force-confdef", "-o", "Dpkg::Options::=--force-confold")
 _APT = ("apt-get", "-o", f"DPkg::Lock::Timeout={LOCK_TIMEOUT_SECONDS}", *_KEEP_CONFIGURATION)
+#: apt and debconf fail without these, and a new volume at /var/log or /var/cache hides them.
+_APT_DIRECTORIES = ("/var/log/apt", "/var/cache/apt", "/var/cache/debconf")
 #: Without --no-remove, apt would resolve a dependency that it cannot install by removing the package that needs it.
 _APT_REPAIR = (*_APT, "install", "--yes", "--no-install-recommends", "--no-remove", "--fix-broken")
 #: The names that count as installed until the next boot, one on each line. The package manager has accepted them but
@@ -77,7 +80,8 @@ class Package:
         """Install the package. The engine calls this method only for the packages that the kubelet does not need."""
         manager = _select_package_manager(context)
         present = manager.installed(host, self.after) if self.after else ()
-        manager.install(host, context, (self.name,))
+        with awaiting_program(self.id, LOCK_DEADLINE + INSTALL_DEADLINE):
+            manager.install(host, context, (self.name,))
         _accept_unlisted((self.name, *present), manager, host)
 
 
@@ -105,6 +109,10 @@ class PackageSet:
     def apply(self, host: Host, context: RunContext, actual: PackageSet | None) -> None:
         """Finish an interrupted run of the package manager, and install the missing packages."""
         missing = tuple(name for name in self.names if actual is None or name not in actual.names)
+        with awaiting_program(self.id, LOCK_DEADLINE + INSTALL_DEADLINE):
+            self._install(missing, host, context)
+
+    def _install(self, missing: Sequence[str], host: Host, context: RunContext) -> None:
         manager = _select_package_manager(context)
         if not missing:
             manager.try_repair(host, context)
@@ -217,6 +225,9 @@ def run_apt(argv: Sequence[str], host: Host, context: RunContext) -> CommandResu
     Raises:
         BusyError: If a lock is not released in time.
     """
+    for directory in _APT_DIRECTORIES:
+        if host.stat(directory) is None:
+            host.make_directory(directory, mode=0o755)
 
     def run() -> CommandResult:
         await_locks(APT_LOCKS, host, context)

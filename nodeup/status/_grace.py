@@ -7,8 +7,8 @@ failing needs to do nothing. The time is set again only for progress, and for a 
 from __future__ import annotations
 
 import logging
+import threading
 from collections import Counter
-from collections.abc import Collection
 from datetime import timedelta
 
 from agents.clock import Clock
@@ -23,11 +23,8 @@ GRACE_FILE = "/run/nodeup-grace-seconds"
 VETO_FILE = f"{GRACE_FILE}.veto"
 #: Enough for several attempts. kops and the cluster autoscaler wait 15 minutes for a node.
 _GRACE = timedelta(minutes=3)
-#: For drivers and large images. Upstream would need as long, and would have to start again.
-_LONG_GRACE = timedelta(minutes=20)
-_LONG_STEPS = ("packages:", "image:")
-#: Repeating a step is no progress. A long step gets more attempts, because a mirror or a lock often fails it at first.
-_LONG_ATTEMPTS = 3
+#: Repeating work is no progress. A program gets more attempts, because a mirror or a lock often fails it at first.
+_PROGRAM_ATTEMPTS = 3
 #: The script reads the file at this interval.
 _POLL_SECONDS = 5
 _MISSING_CONTROL_PLANE = frozenset(
@@ -44,23 +41,45 @@ _SHARED_ERRORS = frozenset({"config-hash", "bootstrap-joined"})
 
 
 class GracePeriod:
-    """The remaining time of one nodeup process."""
+    """The remaining time of one nodeup process. It is the observer of `nodeup._activity`, so it is thread-safe."""
 
     def __init__(self, host: Host, clock: Clock) -> None:
         self._host = host
         self._clock = clock
-        self._ends = Counter[str]()
+        self._lock = threading.RLock()
+        self._ended_steps: set[str] = set()
+        #: The most that has ever arrived of each file.
+        self._sizes = Counter[str]()
+        self._program_starts = Counter[str]()
+        #: The monotonic time at which each running program times out.
+        self._program_deadlines: dict[str, float] = {}
         self._grace = timedelta()
         self._written_at = 0.0
 
-    def record_step(self, step: str, running: Collection[str]) -> None:
+    def record_step(self, step: str, *, has_ended: bool) -> None:
         """Record that a step has started or ended."""
-        if not self._is_progress(step):
-            return
-        if step not in running:
-            self._ends[step] += 1
-        is_long = any(other.startswith(_LONG_STEPS) and self._is_progress(other) for other in running)
-        self._extend(_LONG_GRACE if is_long else _GRACE)
+        if step not in self._ended_steps:
+            self._extend(_GRACE)
+        if has_ended:
+            self._ended_steps.add(step)
+
+    def record_transfer(self, name: str, size_bytes: int) -> None:
+        """Record how much of a file has arrived."""
+        with self._lock:
+            if size_bytes > self._sizes[name]:
+                self._sizes[name] = size_bytes
+                self._extend(_GRACE)
+
+    def record_program(self, name: str, timeout: timedelta | None) -> None:
+        """Record the start or the end of a program that upstream would have to wait for too."""
+        with self._lock:
+            if timeout is None:
+                if self._program_deadlines.pop(name, None) is not None:
+                    self._extend(_GRACE)
+            elif self._program_starts[name] < _PROGRAM_ATTEMPTS:
+                self._program_starts[name] += 1
+                self._program_deadlines[name] = self._clock.monotonic() + timeout.total_seconds()
+                self._extend(_GRACE)
 
     def record_failure(self, error: AgentError) -> None:
         """Record the error of a step. Upstream would format or mount a disk that nodeup refuses to touch."""
@@ -77,16 +96,16 @@ class GracePeriod:
         if error.code in _SHARED_ERRORS:
             self._extend(_GRACE + delay)
 
-    def _is_progress(self, step: str) -> bool:
-        return self._ends[step] < (_LONG_ATTEMPTS if step.startswith(_LONG_STEPS) else 1)
-
     def _extend(self, grace: timedelta) -> None:
-        now = self._clock.monotonic()
-        if grace == self._grace and now - self._written_at < _POLL_SECONDS:
-            return
-        self._grace = grace
-        self._written_at = now
-        self._write(GRACE_FILE, f"{grace.total_seconds():.0f}")
+        """Claim this much time after the last running program has timed out."""
+        with self._lock:
+            now = self._clock.monotonic()
+            grace += timedelta(seconds=max([now, *self._program_deadlines.values()]) - now)
+            if abs(grace - self._grace).total_seconds() < _POLL_SECONDS and now - self._written_at < _POLL_SECONDS:
+                return
+            self._grace = grace
+            self._written_at = now
+            self._write(GRACE_FILE, f"{grace.total_seconds():.0f}")
 
     def _write(self, path: str, line: str) -> None:
         try:

@@ -22,6 +22,7 @@ from agents.host.protocol import Host
 from agents.host.reading import read_text_if_exists
 from agents.service.status import AgentStatus, WaitingEntry, read_status, write_status
 from agents.values.timestamps import format_timestamp
+from nodeup._activity import set_observer
 from nodeup.bootstrap.failure import BootstrapFailure
 from nodeup.engine.converge import ConvergeResult, StepOutcome, StepStatus
 from nodeup.engine.report import build_timeline, format_result_summary
@@ -55,6 +56,7 @@ class ProgressReporter:
         self._consoles = () if console is None else (console, *_find_other_serial_consoles(host))
         #: Only nodeup's own unit has a console, and only that unit can be handed to upstream's nodeup.
         self._grace = GracePeriod(host, clock) if console and host.stat(_FALLBACK_SCRIPT) else None
+        set_observer(self._grace)
         self._boot_id = read_boot_id(host)
         self._lock = threading.Lock()
         self._attempt = 0
@@ -115,7 +117,7 @@ class ProgressReporter:
                 if self._grace:
                     self._grace.record_failure(outcome.error)
         if self._grace:
-            self._grace.record_step(step, tuple(self._running))
+            self._grace.record_step(step, has_ended=outcome is not None)
         due = self._clock.monotonic() - self._last_write_time >= STATUS_WRITE_INTERVAL.total_seconds()
         if due or (outcome is not None and outcome.status is StepStatus.FAILED):
             self._write_status(
@@ -132,7 +134,9 @@ class ProgressReporter:
         message = f"done: {format_result_summary(result)}"
         self._finished_outcomes = list(result.outcomes)
         self._write_to_consoles(f"{message}; {_format_timing_summary(self._phases, build_timeline(result))}")
-        self._write_status("done", message, extra={"rebootRequiredFor": result.deferred_paths}, is_end=True)
+        units = [outcome.id.removeprefix("unit:") for outcome in result.outcomes if outcome.id.startswith("unit:")]
+        extra = {"rebootRequiredFor": result.deferred_paths, "units": units}
+        self._write_status("done", message, extra=extra, is_end=True)
 
     def report_retry(self, error: AgentError, until: datetime) -> None:
         """Report that an attempt failed and that the next attempt starts at `until`."""

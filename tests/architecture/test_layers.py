@@ -26,15 +26,17 @@ ORDER = {
     "etcdmanager/daemon": "election member leader status recording",
     "etcdmanager/operations": "target backup_queries maintenance doctor monitoring recovery backup_admin",
     "nodeup": """
-        paths _spare_keys data cri spec render bootstrap resources engine assets facts run_context planners load
-        _takeover approval bundle certificates status session run explain reset support doctor
+        paths _activity _spare_keys data cri spec render bootstrap resources engine assets facts run_context planners
+        load _takeover approval bundle certificates status session run explain reset support doctor
         install cluster commands manual cli
         """,
     "etcdmanager/stored/backups": """
         progress stalls scratch_directory formats contents _facts storage verifying taking restoring importing
         """,
     "etcdmanager/object_history": "objects timeline apiserver undelete",
-    "nodeup/cluster": "grouping etcd_manager_cli kops_base_url _spec_part rollout removal rotation preflight",
+    "nodeup/cluster": """
+        grouping etcd_manager_cli kops_base_url _spec_part _iam_policy rollout removal rotation preflight
+        """,
     "protokube": """
         spec certificates instance_lock background component peers
         addons balancer hosts marker renewal fast_recovery watch restores _grace_period rollout health volumes

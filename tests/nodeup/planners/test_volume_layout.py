@@ -101,3 +101,10 @@ def test_volume_is_mounted_before_packages_unless_it_hides_the_package_manager()
 
     ordered = [getattr(step, "path", "packages") for step in steps if isinstance(step, FormattedVolume | PackageSet)]
     assert ordered == ["/srv", "packages", "/var", "/var/lib/vendor"]
+
+
+@pytest.mark.parametrize("path", ["/var/log", "/var/cache"])
+def test_volume_for_logs_or_caches_is_mounted_before_packages_are_installed(path: str) -> None:
+    graph = build_graph((Package(name="vendor-agent"), *plan_volumes(build_context(path))))
+
+    assert f"volume:{path}" in {dependency.on for dependency in graph.dependencies["packages:all"]}

@@ -7,6 +7,7 @@ from datetime import timedelta
 import pytest
 
 from agents.errors import RefusedError, TransientError
+from nodeup._activity import awaiting_program, report_transfer
 from nodeup.bootstrap.failure import BootstrapFailure, BootstrapFailureReason
 from nodeup.engine.converge import StepOutcome, StepStatus
 from nodeup.paths import _FALLBACK_SCRIPT
@@ -41,17 +42,35 @@ def boot(tmp_path) -> Boot:
     return Boot(tmp_path / "console")
 
 
-def test_step_counts_as_progress_only_in_its_first_attempts(boot: Boot) -> None:
+def test_step_counts_as_progress_only_in_its_first_attempt(boot: Boot) -> None:
     claims = []
-    for _attempt in range(4):
-        boot.progress.on_step_event("packages:all", None)
+    for _attempt in range(2):
         boot.progress.on_step_event("file:/a", None)
         claims.append(boot.poll())
         boot.fail("file:/a")
-        boot.fail("packages:all")
         claims.append(boot.poll())
 
-    assert claims == [*[1200, 180] * 3, None, None]
+    assert claims == [180, 180, None, None]
+
+
+def test_program_gets_its_timeout_three_times_even_if_other_steps_end_meanwhile(boot: Boot) -> None:
+    claims = []
+    for attempt in range(4):
+        with awaiting_program("apt", timedelta(minutes=20)):
+            boot.fail(f"file:/{attempt}")
+            claims.append(boot.poll())
+        claims.append(boot.poll())
+
+    assert claims == [*[1380, 180] * 3, 180, None]
+
+
+def test_download_counts_as_progress_while_it_gets_further_than_before(boot: Boot) -> None:
+    claims = []
+    for size_bytes in (100, 200, 100, 200, 300):
+        report_transfer("kubelet", size_bytes)
+        claims.append(boot.poll())
+
+    assert claims == [180, 180, None, None, 180]
 
 
 @pytest.mark.parametrize(
