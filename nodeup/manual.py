@@ -265,7 +265,7 @@ FINDINGS: Mapping[str, str] = MappingProxyType(
         "verify": "the machine differs from its desired state",
         "rollback": "a rollback would make changes, but none were made",
         "assets": "an asset has no available source",
-        "status": "a run is in progress or has failed, a step is pending, or there has been no run since the last boot",
+        "status": "no run has succeeded since the boot, a step is pending, a unit has failed, or the kubelet is down",
         "doctor": "problems were found",
         "certs": "some certificates need attention",
         "reset": "there is something to remove, or something could not be removed",

@@ -43,7 +43,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
 def run(arguments: argparse.Namespace) -> ExitCode:
     """Print nodeup's status.
 
-    Return `ExitCode.OK` if the last run succeeded during the current boot and no step is pending, and
+    Return `ExitCode.OK` if the last run succeeded during the current boot, no step is pending and its units work, and
     `ExitCode.FINDING` otherwise.
 
     Raises:
@@ -52,31 +52,36 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     from agents.clock import SystemClock
     from agents.host.local import LocalHost
     from agents.host.rooted import RootedHost
-    from nodeup.status.latest import read_status_view
 
     host = LocalHost() if arguments.root is None else RootedHost(arguments.root)
     clock = SystemClock()
     options = get_common_options(arguments)
-    view = _watch_until_finished(host, clock, options) if arguments.watch else read_status_view(host, clock)
+    view = _watch_until_finished(host, clock, options) if arguments.watch else _read_view(host, clock)
     if not arguments.watch or not options.json:
         _print_status(view, options)
-    return ExitCode.OK if view.state == "done" and not view.is_before_boot and not view.pending else ExitCode.FINDING
+    is_ok = view.state == "done" and not (view.is_before_boot or view.pending or view.unit_problems)
+    return ExitCode.OK if is_ok else ExitCode.FINDING
+
+
+def _read_view(host: Host, clock: Clock) -> StatusView:
+    from nodeup.status._units import add_unit_problems
+    from nodeup.status.latest import read_status_view
+
+    return add_unit_problems(read_status_view(host, clock), host)
 
 
 def _watch_until_finished(host: Host, clock: Clock, options: CommonOptions) -> StatusView:
     """Show the status until the run finishes, and return the final status. On a terminal, redraw it in place."""
-    from nodeup.status.latest import read_status_view
-
     last_status = None
     while True:
-        view = read_status_view(host, clock)
+        view = _read_view(host, clock)
         if options.json:
             with ignore_closed_pipe():
                 last_status = _print_json_if_changed(view, last_status)
         elif sys.stdout.isatty():
             sys.stdout.write(_HOME_AND_ERASE)
             _print_status(view, options)
-        if view.is_finished:
+        if view.is_finished and not view.is_kubelet_queued:
             return view
         clock.sleep(WATCH_INTERVAL)
 

@@ -77,8 +77,8 @@ LANE_LIMITS = {
 #: unpacks or hashes releases the GIL for every chunk and waits this long to reacquire it, thousands of times per
 #: archive.
 SWITCH_INTERVAL_SECONDS = 0.0005
-#: The longest wait for optional steps. Hooks wait for them because a hook may use a tool or need apt's lock, and
-#: restarts of the network wait because they would break a download.
+#: The longest wait for optional steps. Hooks wait for them because a hook may use a tool, and restarts of the network
+#: wait because they would break a download.
 _OPTIONAL_STEP_TIMEOUT = timedelta(minutes=2)
 
 
@@ -271,13 +271,19 @@ class _GraphExecution:
         return self._outcomes
 
     def _list_awaited(self, step: Step, *, includes_optional: bool) -> set[str]:
-        """Return the steps that must end before this one starts."""
+        """Return the steps that must end before this one starts.
+
+        As with upstream, a hook always waits for the package manager. It may need the lock, and it runs only once.
+        """
         is_service = isinstance(step, Unit) and not step.is_hook
         awaits_optional = step.id in self._optional or (includes_optional and not is_service)
         return {
             dependency.on
             for dependency in self._graph.dependencies[step.id]
-            if awaits_optional or dependency.on not in self._optional or dependency.rule in FOLLOWED_RULES
+            if awaits_optional
+            or dependency.on not in self._optional
+            or dependency.rule in FOLLOWED_RULES
+            or (_is_hook(step) and self._lanes[dependency.on] is ConcurrencyLane.PACKAGES)
         }
 
     def _stop_waiting(self, *, postpones: bool) -> None:
@@ -285,8 +291,10 @@ class _GraphExecution:
             name: self._list_awaited(step, includes_optional=False) for name, step in self._waiting.items()
         }
         self._timers.clear()
-        if postpones and self._optional.issuperset(self._waiting):
-            for name in list(self._waiting):
+        is_rest_optional = self._optional.issuperset(self._waiting)
+        for name in self._optional.intersection(self._waiting) if postpones else ():
+            # A package that is still queued would hold up the hooks for another timeout.
+            if is_rest_optional or self._lanes[name] is ConcurrencyLane.PACKAGES:
                 self._skip(name, "postponed, because other optional steps took too long")
 
     def _skip(self, name: str, reason: str) -> None:

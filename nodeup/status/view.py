@@ -36,6 +36,10 @@ class StatusView:
     is_before_boot: bool
     #: The steps that the node runs without.
     pending: tuple[PendingStep, ...] = ()
+    #: Messages about the units of a successful run that do not work now, such as a failed hook.
+    unit_problems: tuple[str, ...] = ()
+    #: True if systemd has yet to start the kubelet, for example because it waits for a hook.
+    is_kubelet_queued: bool = False
 
     @property
     def state(self) -> str:
@@ -59,6 +63,7 @@ def format_status_lines(view: StatusView) -> Iterator[str]:
     details = view.status.details
     where = f"  phase {details['phase']}" if details.get("phase") and view.state != "done" else ""
     attempt = f"  attempt {details['attempt']}" if details.get("attempt") else ""
+    where += ", but a unit does not work" if view.unit_problems else ""
     yield f"{view.hostname}  {view.state}{where}{attempt}{_format_timing(view)}"
     if view.is_before_boot:
         yield (
@@ -77,6 +82,7 @@ def format_status_lines(view: StatusView) -> Iterator[str]:
         yield (
             "  hint: journalctl -u kops-configuration shows why it exited; `nodeup apply` completes the remaining steps"
         )
+    yield from (f"  problem: {problem}" for problem in view.unit_problems)
     yield from _format_pending_steps(view.pending)
     if isinstance(warnings := details.get("warnings"), list):
         yield from (f"  warning: {warning}" for warning in warnings)
@@ -103,6 +109,7 @@ def build_status_document(view: StatusView) -> dict[str, object]:
             for waiting in view.status.waiting
         ],
         "pending": [{"id": step.id, "attempts": step.attempts, "lastError": step.error} for step in view.pending],
+        "unitProblems": list(view.unit_problems),
         "details": dict(view.status.details),
     }
 

@@ -170,6 +170,35 @@ def test_boot_postpones_the_optional_steps_behind_one_that_hangs(host: FakeHost)
     assert is_settled(result)
 
 
+def test_hook_waits_for_a_package_that_is_being_installed_but_not_for_the_next_one(host: FakeHost) -> None:
+    hook = Unit(name="agent.service", is_hook=True)
+    is_postponed = threading.Event()
+    events = []
+
+    def install(step: Step, *_: object) -> None:
+        if step.id == "package:chrony":
+            is_postponed.wait(60)
+        raise TransientError("the lock is held")
+
+    def on_event(name: str, outcome: StepOutcome | None) -> None:
+        events.append((name, outcome and outcome.status.value))
+        if name == "package:logrotate":
+            is_postponed.set()
+
+    host.answer(["dpkg-query"])
+    graph = build_graph([Package(name="chrony"), Package(name="logrotate"), hook])
+    timeout = timedelta(seconds=0.01)
+    context = run_context(host)
+    converge(graph, host, context, before_change=install, on_event=on_event, optional_timeout=timeout, postpones=True)
+
+    assert events[:4] == [
+        ("package:chrony", None),
+        ("package:logrotate", "skipped"),
+        ("package:chrony", "failed"),
+        (hook.id, None),
+    ]
+
+
 def test_trial_tolerates_only_the_steps_that_were_pending_before_it() -> None:
     before = update_pending((), fail("old"), {"old"}, is_trial=False)
     after_reboot = update_pending(before, fail("old", "new"), {"old", "new"}, is_trial=True)

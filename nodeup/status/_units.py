@@ -1,0 +1,38 @@
+"""Check the units of a finished run again. nodeup only queues the start of hooks, and of a kubelet that awaits them."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from dataclasses import replace
+
+from agents.host.protocol import Host
+from nodeup.resources.systemctl import show_many_units
+from nodeup.status.view import StatusView
+
+_KUBELET = "kubelet.service"
+#: This unit is planned while the kubelet must not run.
+_WARM_POOL = "nodeup-warm-pool.service"
+
+
+def add_unit_problems(view: StatusView, host: Host) -> StatusView:
+    """Return the view with the units of the run that do not work now."""
+    names = view.status.details.get("units")
+    if view.state != "done" or view.is_before_boot or not isinstance(names, list):
+        return view
+    # systemctl rejects the whole query if it names a template.
+    units = show_many_units(host, [str(name) for name in names if "@." not in str(name)])
+    kubelet = units.get(_KUBELET, {})
+    is_queued = kubelet.get("ActiveState") == "inactive" and kubelet.get("Job", "") not in {"", "0"}
+    problems = tuple(_describe_problems(units, is_queued=is_queued))
+    return replace(view, unit_problems=problems, is_kubelet_queued=is_queued)
+
+
+def _describe_problems(units: Mapping[str, Mapping[str, str]], *, is_queued: bool) -> Iterator[str]:
+    for name, properties in units.items():
+        state = properties.get("ActiveState", "")
+        if state == "failed":
+            yield f"{name} has failed; see journalctl -u {name}"
+        elif name == _KUBELET and is_queued:
+            yield f"{name} is waiting for other units; see systemctl list-jobs"
+        elif name == _KUBELET and state != "active" and _WARM_POOL not in units:
+            yield f"{name} is not running ({state}); see journalctl -u {name}"

@@ -1,0 +1,37 @@
+"""`nodeup status` checks the units of a successful run again."""
+
+from __future__ import annotations
+
+import pytest
+
+from agents.service.status import AgentStatus
+from nodeup.status._units import add_unit_problems
+from nodeup.status.view import StatusView, format_status_lines
+from tests.fakes.clock import FakeClock
+from tests.fakes.host import FakeHost
+
+
+@pytest.mark.parametrize(
+    ("units", "problems"),
+    [
+        ({"kubelet": "active", "hook": "inactive"}, []),
+        ({"kubelet": "active", "hook": "failed"}, ["hook.service has failed"]),
+        (
+            {"kubelet": "inactive", "hook": "failed"},
+            ["kubelet.service is not running (inactive)", "hook.service has failed"],
+        ),
+        ({"kubelet": "inactive\nJob=12", "hook": "activating"}, ["kubelet.service is waiting for other units"]),
+        ({"kubelet": "inactive", "nodeup-warm-pool": "active"}, []),
+    ],
+)
+def test_failed_unit_and_missing_kubelet_are_problems(units, problems):
+    host = FakeHost()
+    host.answer(["systemctl", "show"], stdout="\n\n".join(f"ActiveState={state}" for state in units.values()))
+    details = {"units": ["template@.service", *(f"{name}.service" for name in units)]}
+    status = AgentStatus(agent="nodeup", state="done", message="done", details=details)
+    view = StatusView(hostname="a", status=status, now=FakeClock().now(), is_alive=False, is_before_boot=False)
+
+    view = add_unit_problems(view, host)
+
+    assert [problem.partition(";")[0] for problem in view.unit_problems] == problems
+    assert ("does not work" in next(format_status_lines(view))) == bool(problems)
