@@ -96,18 +96,19 @@ def build_file_assets(script: str) -> tuple[SpecItem, ...]:
     )
 
 
-def is_script(content: str) -> bool:
-    """Return True if the content of an item is the script of any release."""
-    return _parse_release(content) is not None
+def is_part(item: Section) -> bool:
+    """Return True if an item is the script of any release, even one that has lost its comments to `kops edit`."""
+    is_named = item.text("name") == _PART_NAME or item.text("path") == _FALLBACK_SCRIPT
+    return is_named or _HEADING.search(item.text("content")) is not None
 
 
 def find_parts(spec: Section) -> tuple[FoundPart, ...]:
     """Return the parts in the spec of an InstanceGroup."""
     return tuple(
-        FoundPart(release=release, field=field, defect=_find_defect(spec, field, item))
+        FoundPart(release=_parse_release(item.text("content")), field=field, defect=_find_defect(spec, field, item))
         for field in (USER_DATA, FILE_ASSETS)
         for item in spec.sections(field)
-        if (release := _parse_release(item.text("content")))
+        if is_part(item)
     )
 
 
@@ -141,16 +142,17 @@ def _select_code(fetch: str) -> Iterator[str]:
             yield from (line for line in lines if not line.startswith("#"))
 
 
-def _parse_release(content: str) -> PinnedRelease | None:
-    if (heading := _HEADING.search(content)) is None:
-        return None
+def _parse_release(content: str) -> PinnedRelease:
+    heading = _HEADING.search(content) or re.search(r"^source=(\S+)", content, re.MULTILINE)
     digests = re.findall(rf"^({'|'.join(_ARCHITECTURES)})=([0-9a-f]{{64}})$", content, re.MULTILINE)
-    return PinnedRelease(url=heading[1], digests=dict(digests))
+    return PinnedRelease(url=heading[1] if heading else "", digests=dict(digests))
 
 
 def _find_defect(spec: Section, field: str, item: Section) -> str:
     lines = item.text("content").splitlines()
-    if lines[0] != "#!/bin/bash" or _format_checksum(lines) not in lines:
+    if lines[:1] != ["#!/bin/bash"]:
+        return "it lacks #!/bin/bash; after a validation error, kops edit removes all lines that start with #"
+    if _format_checksum(lines) not in lines:
         return "its content is incomplete or was changed"
     if field == FILE_ASSETS:
         paths = {asset.text("path") for asset in spec.sections(FILE_ASSETS)}

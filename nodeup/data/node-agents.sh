@@ -22,17 +22,24 @@ fetch_http() { get "$source/$1"; }
 imds() { curl -fsS --noproxy '*' --max-time 30 "http://169.254.169.254/$1" "${@:2}"; }
 field() { sed -n "s/.*\"$1\" *: *\"\([^\"]*\)\".*/\1/p"; }
 
-# Credentials go through stdin, to stay out of the process list. Before 8.0, curl omits the hash of the empty payload,
-# which S3 requires.
+# curl can sign such a request only from 7.86, and Ubuntu 22.04 has 7.81. So fetch_s3 computes the signature (AWS
+# Signature Version 4) with builtins and pipes, which also keep the credentials out of the process list. The key of hmac
+# and the results are hexadecimal.
+digest() { sha256sum | cut -c -64; }
+pad() { for ((i = 0; i < 128; i += 2)); do byte=${1:i:2} && printf '\\x%02x' $((0x${byte:-0} ^ $2)); done; }
+hmac() { printf %b "$(pad "$1" 92)$({ printf %b "$(pad "$1" 54)" && printf %s "$2"; } | digest | sed 's/../\\x&/g')" | digest; }
 fetch_s3() {
   token="X-aws-ec2-metadata-token: $(imds latest/api/token -X PUT -H 'X-aws-ec2-metadata-token-ttl-seconds: 60')"
   roles=latest/meta-data/iam/security-credentials/
-  keys=$(imds "$roles$(imds $roles -H "$token")" -H "$token") &&
-    get --aws-sigv4 "aws:amz:$region:s3" -K - "$source/$1" <<END
-user "$(field AccessKeyId <<<"$keys"):$(field SecretAccessKey <<<"$keys")"
-header "x-amz-content-sha256: $(sha256sum </dev/null | cut -c -64)"
-header "x-amz-security-token: $(field Token <<<"$keys")"
-END
+  keys=$(imds "$roles$(imds $roles -H "$token")" -H "$token") || return
+  now=$(date -u +%Y%m%dT%H%M%SZ) place=${source#*//} names='host;x-amz-content-sha256;x-amz-date;x-amz-security-token'
+  scope=${now%T*}/$region/s3/aws4_request empty=$(digest </dev/null)
+  headers=$(printf '%s\n' "x-amz-content-sha256:$empty" "x-amz-date:$now" "x-amz-security-token:$(field Token <<<"$keys")")
+  request=$(printf 'GET\n/%s\n\nhost:%s\n%s\n\n%s\n%s' "${place#*/}/$1" "${place%%/*}" "$headers" "$names" "$empty" | digest)
+  key=$(printf AWS4%s "$(field SecretAccessKey <<<"$keys")" | od -An -v -tx1 | tr -d ' \n')
+  for part in ${scope//\// } "$(printf 'AWS4-HMAC-SHA256\n%s\n%s\n%s' "$now" "$scope" "$request")"; do key=$(hmac "$key" "$part"); done
+  login="AWS4-HMAC-SHA256 Credential=$(field AccessKeyId <<<"$keys")/$scope,SignedHeaders=$names,Signature=$key"
+  printf '%s\n' "$headers" "Authorization:$login" | sed 's/.*/header "&"/' | get -K - "$source/$1"
 }
 
 fetch_gs() {

@@ -116,7 +116,7 @@ class GroupChecker:
         result = self._plan(GroupResult(group=group, report=report), effective_image)
         findings = [*result.findings, *check_image(effective_image, cloud), *check_parts(self.cluster, group, way)]
         if (release := self.offered.pinned if self.offered else installed) and way in {Way.USER_DATA, Way.FILE_ASSETS}:
-            findings += check_bucket_access(self.cluster, group, system, release)
+            findings += check_bucket_access(self.cluster, group, release)
         if self.offered and way is Way.USER_DATA:
             findings += check_size(self.cluster, group, self.offered.script)
         return replace(result, findings=tuple(findings))

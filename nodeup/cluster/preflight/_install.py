@@ -6,12 +6,11 @@ import json
 from collections.abc import Iterator, Sequence
 from datetime import datetime
 from enum import Enum
-from fnmatch import fnmatchcase
 
-from agents.codec.documents import load_json
-from agents.errors import AgentError, SpecError, none_on_error
+from agents.errors import AgentError
 from agents.values.names import format_names
-from nodeup.cluster._spec_part import FILE_ASSETS, USER_DATA, PinnedRelease, find_parts, is_script
+from nodeup.cluster._iam_policy import is_allowed
+from nodeup.cluster._spec_part import FILE_ASSETS, USER_DATA, PinnedRelease, find_parts, is_part
 from nodeup.cluster.preflight._images import OperatingSystem
 from nodeup.cluster.preflight._stored_cluster import InstanceGroup, StoredCluster
 from nodeup.cluster.preflight.report import Finding, Severity
@@ -23,14 +22,11 @@ from nodeup.spec.boot import CloudProvider, Role
 _PASTE_AGAIN = "replace it with what `nodeup preflight --agents URL` prints for this group"
 #: The cloud whose machines have an identity for each kind of private bucket.
 _BUCKET_CLOUDS = {"s3": CloudProvider.AWS, "gs": CloudProvider.GCE, "azureblob": CloudProvider.AZURE}
-#: Systems with a curl older than 7.86, which signs neither the session token nor the payload's hash.
-_OLD_CURL = frozenset(
-    {"ubuntu2004", "ubuntu2204", "debian10", "debian11", "rhel8", "rhel9", "rocky8", "rocky9", "alma8", "alma9"}
-    | {"centos9"}
-)
 _PARTITIONS = {"cn-": "aws-cn", "us-gov-": "aws-us-gov"}
 #: The size of kops 1.37's own script for a worker, with the MIME headers.
 _KOPS_SCRIPT_BYTES = 5500
+_MIME_HEADER_BYTES = 180
+_PROXY_CODE_BYTES = 600
 _AWS_USER_DATA_BYTES = 16384
 
 
@@ -69,9 +65,7 @@ def check_parts(cluster: StoredCluster, group: InstanceGroup, way: Way) -> Itera
         yield Finding(severity=Severity.WARNING, check="agents-part", message=message, fix="keep only one")
 
 
-def check_bucket_access(
-    cluster: StoredCluster, group: InstanceGroup, system: OperatingSystem | None, release: PinnedRelease
-) -> Iterator[Finding]:
+def check_bucket_access(cluster: StoredCluster, group: InstanceGroup, release: PinnedRelease) -> Iterator[Finding]:
     """Yield the reasons why a group's machines may not get a release from a private bucket."""
     scheme, _, path = release.url.partition("://")
     if scheme not in _BUCKET_CLOUDS:
@@ -85,8 +79,6 @@ def check_bucket_access(
         severity = Severity.NOTE
         message = f"the machines' identity must be allowed to read {release.url}"
         fix = "check the bucket's permissions"
-    elif system and _get_system_id(system) in _OLD_CURL:
-        message = f"the curl of {system.title} cannot download from a private S3 bucket"
     elif not _allows_download(cluster, role := _get_policy_key(group), path):
         # This covers later releases, but nothing else in the bucket.
         executables = f"{_format_arn(cluster, path.partition('/')[0])}/*linux/*/nodeup"
@@ -103,8 +95,9 @@ def check_bucket_access(
 
 def check_size(cluster: StoredCluster, group: InstanceGroup, script: str) -> Iterator[Finding]:
     """Yield a finding if the script probably does not fit into a group's user data."""
-    contents = [item.text("content") for item in group.spec.sections(USER_DATA)]
-    size = _KOPS_SCRIPT_BYTES + len(script) + sum(len(text.encode()) for text in contents if not is_script(text))
+    own = [item for item in group.spec.sections(USER_DATA) if not is_part(item)]
+    size = _KOPS_SCRIPT_BYTES + _measure_proxy_settings(cluster) + len(script) + _MIME_HEADER_BYTES
+    size += sum(_MIME_HEADER_BYTES + len(item.text("content").encode()) for item in own)
     if cluster.cloud is CloudProvider.AWS and size > _AWS_USER_DATA_BYTES:
         yield Finding(
             severity=Severity.WARNING,
@@ -159,22 +152,18 @@ def check_nodes(
         yield Finding(severity=Severity.WARNING, check="other-release", message=message, fix=fix)
 
 
+def _measure_proxy_settings(cluster: StoredCluster) -> int:
+    """Return the bytes that a proxy adds to kops' script (createProxyEnv in pkg/model/resources/nodeup.go)."""
+    proxy = cluster.spec.section("egressProxy")
+    if not (host := proxy.section("httpProxy").text("host")):
+        return 0
+    return _PROXY_CODE_BYTES + 6 * len(f"http://{host}:65535") + 4 * len(proxy.text("excludes"))
+
+
 def _allows_download(cluster: StoredCluster, role: str, path: str) -> bool:
     """Return True if a role's `additionalPolicies` allow it to read the executables of a release in S3."""
     text = cluster.edited.section("spec").section("additionalPolicies").text(role)
-    statements = none_on_error(SpecError, lambda: load_json(text, where="additionalPolicies"))
-    executable = _format_arn(cluster, f"{path}/linux/amd64/nodeup")
-
-    def matches(patterns: object, value: str) -> bool:
-        return any(fnmatchcase(value, str(item)) for item in (patterns if isinstance(patterns, list) else [patterns]))
-
-    return isinstance(statements, list) and any(
-        isinstance(statement, dict)
-        and statement.get("Effect") == "Allow"
-        and matches(statement.get("Action"), "s3:GetObject")
-        and matches(statement.get("Resource"), executable)
-        for statement in statements
-    )
+    return is_allowed(text, "s3:GetObject", _format_arn(cluster, f"{path}/linux/amd64/nodeup"))
 
 
 def _format_arn(cluster: StoredCluster, path: str) -> str:

@@ -117,13 +117,19 @@ def _format_next_steps(report: ClusterReport) -> Iterator[str]:
         yield "To switch a group, add the field from its column INSTALL WITH to its spec. If the spec has that field"
         yield "already, add only the list items, in place of those of an earlier release."
         yield "    kops edit instancegroup GROUP"
-        yield "    kops update cluster --yes && kops rolling-update cluster --yes"
+        yield f"    kops update cluster --yes && kops rolling-update cluster {_choose_update_options(report)}"
     elif ways & fields.keys() and not any(group.release for group in report.groups):
         yield "For the edit that switches a group, add --agents with the URL of a release."
     for field, items in needed.items():
         yield ""
         yield f"  {field}:"
         yield from (f"  {line}" for item in items for line in _format_item(item))
+
+
+def _choose_update_options(report: ClusterReport) -> str:
+    """On some clouds, kops reports every machine as up to date (upup/pkg/fi/cloudup: do/cloud.go, azure/status.go)."""
+    is_old_azure = report.cloud == "azure" and re.match(r"v?1\.(2\d|3[0-6])\b", report.kops_version)
+    return "--instance-group GROUP --force --yes" if report.cloud == "digitalocean" or is_old_azure else "--yes"
 
 
 def _format_item(item: Mapping[str, str]) -> Iterator[str]:

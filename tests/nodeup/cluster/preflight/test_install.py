@@ -93,7 +93,7 @@ def test_script_is_small_and_keeps_the_url_as_text(url: str, source: str) -> Non
     )
 
     assert shown.stdout.splitlines() == ["function", source]
-    assert len(script) < 6 * 1024
+    assert len(script) < 6.5 * 1024
     assert script.isascii()
     assert "{{" not in script
     (part,) = find_parts(Section("spec", {"additionalUserData": [build_user_data_item(script)]}))
@@ -187,7 +187,7 @@ def test_startup_script_needs_the_base_url_and_is_broken_by_a_part(cluster: Path
     assert (report.verdict, report.findings[0].check) == (Verdict.BLOCKED, "agents-part")
 
 
-def test_private_bucket_needs_a_policy_and_a_recent_curl(cluster: Path) -> None:
+def test_private_bucket_needs_a_policy(cluster: Path) -> None:
     release = offer("s3://releases/0.6.0")
     findings = [item for item in check(cluster, release=release).findings if item.check == "agents-access"]
     assert [item.fix.split()[8] for item in findings] == ["additionalPolicies.master", "additionalPolicies.node"]
@@ -203,9 +203,7 @@ def test_private_bucket_needs_a_policy_and_a_recent_curl(cluster: Path) -> None:
         edit(cluster / name, "spec", additionalPolicies={"master": policy, "node": policy})
     edit(cluster / "instancegroup" / WORKERS, "spec", image="ubuntu/ubuntu-jammy-22.04-amd64-server-20250620")
 
-    assert list_messages(check(cluster, release=release), "agents-access") == [
-        "the curl of Ubuntu 22.04 cannot download from a private S3 bucket"
-    ]
+    assert not list_messages(check(cluster, release=release), "agents-access")
 
 
 def test_nodes_that_were_handed_over_or_run_another_release_are_named(cluster: Path) -> None:
@@ -272,8 +270,32 @@ def test_rollout_of_another_release_warns_about_new_machines() -> None:
     assert warning.startswith("new machines of edited will get another release")
 
 
-@pytest.mark.parametrize(("own_bytes", "warns"), [(5000, False), (9000, True)])
-def test_user_data_that_would_exceed_the_limit_is_reported(cluster: Path, own_bytes: int, *, warns: bool) -> None:
+def test_item_that_has_lost_its_comments_is_reported(cluster: Path) -> None:
+    content = "".join(line for line in ITEM["content"].splitlines(keepends=True) if not line.startswith("#"))
+    edit(cluster / "instancegroup" / WORKERS, "spec", additionalUserData=[{**ITEM, "content": content}])
+
+    (message,) = list_messages(check(cluster), "agents-part")
+
+    assert "kops edit removes" in message
+
+
+@pytest.mark.parametrize(
+    ("cloud", "kops", "is_forced"),
+    [("aws", "1.33.0", False), ("digitalocean", "1.37.0", True), ("azure", "1.36.2", True), ("azure", "1.37.0", False)],
+)
+def test_rolling_update_is_forced_if_kops_would_replace_nothing(cloud: str, kops: str, *, is_forced: bool) -> None:
+    report = ClusterReport(name="c", findings=(), cloud=cloud, kops_version=kops, part=ITEM)
+
+    assert ("--instance-group GROUP --force" in format_report(report, NOW)) == is_forced
+
+
+@pytest.mark.parametrize(("own_bytes", "excludes", "warns"), [(4000, 0, False), (4000, 400, True), (9000, 0, True)])
+def test_user_data_that_would_exceed_the_limit_is_reported(
+    cluster: Path, own_bytes: int, excludes: int, *, warns: bool
+) -> None:
+    if excludes:
+        proxy = {"httpProxy": {"host": "proxy.example.com", "port": 3128}, "excludes": "a" * excludes}
+        edit(cluster / "cluster-completed.spec", "spec", egressProxy=proxy)
     own = {"name": "mine.sh", "type": "text/x-shellscript", "content": "#" * own_bytes}
     edit(cluster / "instancegroup" / WORKERS, "spec", additionalUserData=[own, dict(ITEM)])
 
