@@ -37,6 +37,7 @@ class AwsTargetGroups:
                 port=item["Target"]["Port"],
                 state=item["TargetHealth"]["State"].removesuffix(".draining"),
                 health_check_port=item.get("HealthCheckPort", ""),
+                quic_server_id=item["Target"].get("QuicServerId", ""),
             )
             for item in response.get("TargetHealthDescriptions", ())
         ]
@@ -45,9 +46,12 @@ class AwsTargetGroups:
         """Start to drain a target."""
         self._call_unless_gone("deregister_targets", TargetGroupArn=group, Targets=[{"Id": instance, "Port": port}])
 
-    def register(self, group: str, instance: str, port: int) -> None:
+    def register(self, group: str, instance: str, port: int, quic_server_id: str = "") -> None:
         """Register a target, unless the group or the instance is gone."""
-        self._call_unless_gone("register_targets", TargetGroupArn=group, Targets=[{"Id": instance, "Port": port}])
+        # kops' policy depends on the group's tag, so IAM denies the registration with a deleted group.
+        if self._call_unless_gone("describe_target_health", TargetGroupArn=group) is not None:
+            target = {"Id": instance, "Port": port, **({"QuicServerId": quic_server_id} if quic_server_id else {})}
+            self._call_unless_gone("register_targets", TargetGroupArn=group, Targets=[target])
 
     def read_tags(self, group: str) -> dict[str, str]:
         """Return the tags of a target group."""

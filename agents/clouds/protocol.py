@@ -144,6 +144,8 @@ class _TargetHealth:
     state: str
     #: A number, or "" if the API does not report it.
     health_check_port: str = ""
+    #: Only the targets of a QUIC group have this ID, and cannot be registered without it.
+    quic_server_id: str = ""
 
 
 class _TargetGroups(Protocol):  # noqa: PYI046 - other folders use it
@@ -161,7 +163,7 @@ class _TargetGroups(Protocol):  # noqa: PYI046 - other folders use it
         """Start to drain a target."""
         ...
 
-    def register(self, group: str, instance: str, port: int) -> None:
+    def register(self, group: str, instance: str, port: int, quic_server_id: str = "") -> None:
         """Register a target, unless the group or the instance is gone."""
         ...
 

@@ -14,6 +14,8 @@ from agents.clouds.protocol import _TargetHealth
 from agents.errors import AccessError, AgentError
 
 PORT = 30080
+#: Every group is treated as one for QUIC, whose targets can be registered only with their ID.
+QUIC_SERVER_ID = "0x0123456789abcdef"
 REGISTRATION_SECONDS = 180
 DEREGISTRATION_SECONDS = 300
 
@@ -61,13 +63,17 @@ class FakeTargetGroups:
     def list_targets(self, group: str) -> list[_TargetHealth]:
         self._start_request()
         states = self.get_states(group.split("/")[1])
-        return [_TargetHealth(instance=instance, port=PORT, state=state) for instance, state in states.items()]
+        return [
+            _TargetHealth(instance=instance, port=PORT, state=state, quic_server_id=QUIC_SERVER_ID)
+            for instance, state in states.items()
+        ]
 
     def deregister(self, group: str, instance: str, port: int) -> None:
         self._start_change(group, port)
         self.groups[group][instance].deregistered = self._clock.monotonic()
 
-    def register(self, group: str, instance: str, port: int) -> None:
+    def register(self, group: str, instance: str, port: int, quic_server_id: str = "") -> None:
+        assert quic_server_id == QUIC_SERVER_ID
         self._start_change(group, port)
         if group in self.groups and self.groups[group][instance].deregistered < math.inf:
             self.groups[group][instance] = _Target(registered=self._clock.monotonic())

@@ -16,6 +16,7 @@ from agents.clouds.select import _create_target_groups_client
 from agents.errors import AgentError
 from agents.kube.api import Document, KubeApi
 from agents.values.names import format_names
+from nodeup.cluster._iam_policy import is_allowed
 from nodeup.cluster.rollout.client._membership import find_aws_region
 from nodeup.cluster.rollout.client.groups import StoredGroup
 from nodeup.cluster.rollout.client.plan_model import GroupPlan, RolloutPlan
@@ -33,9 +34,13 @@ _NLB_HOST = re.compile(r"\.elb\.[a-z0-9-]+\.amazonaws\.com")
 #: The annotations of the cloud controller and of the AWS Load Balancer Controller.
 _CROSSES_ZONES = re.compile(r"cross-zone-load-balancing-enabled=true|load_balancing\.cross_zone\.enabled=true")
 _API = "the API's load balancer"
-_PERMISSIONS = (
-    "elasticloadbalancing:DescribeTargetGroups, DescribeTargetHealth, DeregisterTargets and RegisterTargets, and "
-    "autoscaling:DescribeAutoScalingGroups"
+#: The calls of the coordinator.
+_ACTIONS = (
+    "elasticloadbalancing:DescribeTargetGroups",
+    "elasticloadbalancing:DescribeTargetHealth",
+    "elasticloadbalancing:DeregisterTargets",
+    "elasticloadbalancing:RegisterTargets",
+    "autoscaling:DescribeAutoScalingGroups",
 )
 
 
@@ -188,9 +193,9 @@ def _find_obstacle(plan: RolloutPlan, cluster: Section, nodes: Sequence[ClusterN
         return "the control plane's agents are too old to deregister nodes; upgrade them first with --agents URL"
     # With this setting, kops gives the permissions to the cloud controller's own role (pkg/model/iam/iam_builder.go).
     policy = cluster.section("additionalPolicies").text("master")
-    is_granted = all(re.search(rf"elasticloadbalancing:(\*|{verb})", policy) for verb in ("Deregister", "Register"))
-    if cluster.section("iam").boolean("useServiceAccountExternalPermissions") and not is_granted:
-        return f"the control plane's role may not deregister nodes; allow {_PERMISSIONS} in additionalPolicies.master"
+    missing = ", ".join(action for action in _ACTIONS if not is_allowed(policy, action))
+    if cluster.section("iam").boolean("useServiceAccountExternalPermissions") and missing:
+        return f"the control plane's role may not deregister nodes; allow {missing} in additionalPolicies.master"
     return ""
 
 
@@ -203,7 +208,11 @@ def _check_target_groups(plan: RolloutPlan, arns: set[str], environment: Mapping
         replacing = client.list_replacing_groups(cluster)
         for arn in sorted(arns):
             if arn in replacing:
-                yield f"{arn}: nodes stay registered, because ELB health checks would make Auto Scaling terminate them"
+                yield (
+                    f"{arn}: nodes stay registered, because ELB health checks would make Auto Scaling terminate them. "
+                    "It can also terminate a node that fails them during its drain or reboot, unless you suspend the "
+                    "group's process ReplaceUnhealthy"
+                )
             elif client.read_tags(arn).get("KubernetesCluster") != cluster:
                 yield f"{arn}: kops allows the control plane to deregister nodes only if you add {tag}"
     except AgentError as error:

@@ -126,7 +126,7 @@ class Balancers:
             self._health.pop(target.group, None)
             if needs_registration(target, self._read_health(target)):
                 # If this is denied, the target's controller may still register it before the timeout.
-                self._get_client(target).register(target.group, target.instance, target.port)
+                self._get_client(target).register(target.group, target.instance, target.port, target.quic_server_id)
                 self._health.pop(target.group, None)
             return True
 

@@ -49,6 +49,7 @@ def select_targets(
             was_healthy=own.state != "unhealthy",
             unhealthy_before=_count(targets, "unhealthy"),
             stays_registered=arn in replacing,
+            quic_server_id=own.quic_server_id,
         )
         for arn, targets in sorted(groups.items())
         for own in targets
@@ -124,6 +125,7 @@ def format_register_command(target: _BalancerTarget) -> str:
     return (
         f"aws elbv2 register-targets --target-group-arn {target.group} "
         f"--targets Id={target.instance},Port={target.port}"
+        + (f",QuicServerId={target.quic_server_id}" if target.quic_server_id else "")
     )
 
 

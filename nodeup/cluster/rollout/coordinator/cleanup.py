@@ -84,7 +84,8 @@ def _register_targets(node: ActiveNode) -> Iterator[str]:
     """Put a node back into its target groups with the operator's credentials, and yield what is left to do."""
     for target in node.targets or ():
         try:
-            _balancers.connect(_balancers.get_region(target)).register(target.group, target.instance, target.port)
+            client = _balancers.connect(_balancers.get_region(target))
+            client.register(target.group, target.instance, target.port, target.quic_server_id)
         except AgentError as error:
             yield f"{node.name} may be missing from a load balancer ({error}); run: {format_register_command(target)}"
 

@@ -115,6 +115,8 @@ class _BalancerTarget:
     unhealthy_before: int = 0
     #: True if Auto Scaling would terminate an instance that leaves the group.
     stays_registered: bool = False
+    #: "" unless the group's protocol is QUIC.
+    quic_server_id: str = field(default="", metadata={"omitempty": True})
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

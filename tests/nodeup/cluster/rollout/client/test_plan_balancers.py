@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from dataclasses import replace
 from datetime import timedelta
 
@@ -35,6 +36,11 @@ ALB = "k8s-default-web-0123456789-123456789.eu-west-1.elb.amazonaws.com"
 APPLIED = AppliedConfiguration(
     cluster="c", instance_group="cp", revision="r", config_hash="h", agents_version="0.6.0", drains_balancers=True
 )
+
+
+def allow(*actions: str):
+    policy = json.dumps([{"Effect": "Allow", "Action": actions, "Resource": "*"}])
+    return OWN_ROLES | {"additionalPolicies": {"master": policy}}
 
 
 class Services:
@@ -93,12 +99,9 @@ def plan(
         ({"name": "cp", "cluster": {"api": {"loadBalancer": {"class": "Classic"}}}}, "", 1, "only from target groups"),
         ({"name": "cp", "cluster": {"cloudProvider": "gce"}}, "", 1, "only from target groups"),
         ({"name": "cp", "cluster": OWN_ROLES}, "", 1, "additionalPolicies.master"),
-        (
-            {"name": "cp", "cluster": OWN_ROLES | {"additionalPolicies": {"master": "elasticloadbalancing:*"}}},
-            "eu-west-1",
-            0,
-            "",
-        ),
+        ({"name": "cp", "cluster": allow("elasticloadbalancing:*", "AutoScaling:Describe*")}, "eu-west-1", 0, ""),
+        ({"name": "cp", "cluster": allow("elasticloadbalancing:*")}, "", 1, "allow autoscaling:DescribeAutoScaling"),
+        ({"name": "cp", "cluster": allow("*:*registerTargets")}, "", 1, "DescribeTargetHealth, autoscaling"),
         ({"name": "cp", "applied": replace(APPLIED, drains_balancers=False)}, "", 1, "too old"),
         ({"name": "cp", "agents": AgentsRelease(urls={}, digests={})}, "", 1, "a rollout of their own"),
         ({"name": "web"}, "", 0, ""),

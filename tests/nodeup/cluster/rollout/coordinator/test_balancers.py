@@ -19,7 +19,7 @@ from nodeup.cluster.rollout.objects.task import Preview, TaskKind
 from tests.fakes.memory_kube_api import NODES, PODS
 from tests.fakes.rollout_nodes import build_rollout, start_rollout
 from tests.fakes.rollout_simulation import SimulatedCoordinator, Simulation
-from tests.fakes.target_groups import FakeTargetGroups, format_arn
+from tests.fakes.target_groups import QUIC_SERVER_ID, FakeTargetGroups, format_arn
 
 pytestmark = pytest.mark.extended
 
@@ -126,7 +126,8 @@ def test_forced_abort_without_credentials_prints_the_command(monkeypatch) -> Non
 
     (line,) = force_abort(cluster.api, cluster.clock).left_out
 
-    assert line.endswith(f"register-targets --target-group-arn {format_arn('web')} --targets Id=web-0,Port=30080")
+    target = f"Id=web-0,Port=30080,QuicServerId={QUIC_SERVER_ID}"
+    assert line.endswith(f"register-targets --target-group-arn {format_arn('web')} --targets {target}")
 
 
 def test_ready_node_that_fails_the_health_check_stops_the_rollout(monkeypatch) -> None:
