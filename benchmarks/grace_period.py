@@ -16,8 +16,6 @@ import threading
 import time
 from pathlib import Path
 
-import psutil
-
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
 from agents.clock import SystemClock
@@ -60,9 +58,9 @@ def _measure(api: KubeApi, kubeconfig: Path, count: int) -> int:
     host.write(KUBECONFIG, kubeconfig.read_bytes())
     controller = GracePeriodController("control-plane", host, SystemClock())
     other_watches = _count_watches(api)
-    rss_before = psutil.Process().memory_info().rss
+    stopping = threading.Event()
     started = time.monotonic()
-    threading.Thread(target=controller.run, args=(threading.Event(),), daemon=True).start()
+    threading.Thread(target=controller.run, args=(stopping,), daemon=True).start()
     while controller.summary.protected < count:
         time.sleep(0.2)
     print(f"protected {count} volumes in {time.monotonic() - started:.0f} s")
@@ -70,9 +68,9 @@ def _measure(api: KubeApi, kubeconfig: Path, count: int) -> int:
     cpu_before = time.process_time()
     time.sleep(_IDLE_SECONDS)
     cpu_share = (time.process_time() - cpu_before) / _IDLE_SECONDS
-    rss_mib = (psutil.Process().memory_info().rss - rss_before) >> 20
     watches = max(_count_watches(api) for _ in range(3)) - other_watches
-    print(f"then {cpu_share:.1%} of a core, {rss_mib} MiB more memory, and {watches} watch of the volumes")
+    print(f"then {cpu_share:.1%} of a core, and {watches} watch of the volumes")
+    stopping.set()
     return int(watches != 1)
 
 
