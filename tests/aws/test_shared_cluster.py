@@ -42,7 +42,7 @@ pytestmark = [
 YES = ("--yes", "--cluster", CLUSTER)
 ROLLOUT = ("nodeup", "rollout", *YES, "--soak", "0", "--skip-rehearsal")
 #: moto does not return every attribute that kops sets, so kops lists changes after every update.
-APPROVE = (*YES, "--accept-kops-changes")
+APPROVE = (*YES, "--accept-kops-changes", "--soak", "0")
 #: The clients' own load delays the cluster on two cores. test_restores.py enforces the time target.
 RESTORE_LIMIT_SECONDS = 180
 

@@ -33,4 +33,5 @@ def check_rotation_transcript(*steps: tuple[str, str]) -> None:
     """Show the rotation's own messages, without its rollouts and the names of pods."""
     kept = "== |running kops|Rollout |Every node|Before |! |  fix: |error: |hint: |the kops secret|The rotation|Export "
     shown = ((command, elide(output, f"^(?!{kept})")) for command, output in steps)
-    check_transcript("rotation", *shown, varies=[r"\(took .*", r"-retired-\w+"])
+    # The soak time changes none of the lines that are shown, and users should keep its default.
+    check_transcript("rotation", *shown, replace={" --soak 0": ""}, varies=[r"\(took .*", r"-retired-\w+"])

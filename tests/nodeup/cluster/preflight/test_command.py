@@ -111,7 +111,8 @@ def test_exit_code_is_the_verdict_even_if_the_pipe_is_closed(tmp_path: Path) -> 
     os.close(reader)
 
     argv = [sys.executable, "-m", "nodeup.cli", "preflight", CLUSTER, f"--state={tmp_path}", "--json"]
-    done = subprocess.run(argv, stdout=writer, stderr=subprocess.PIPE, check=False, timeout=60)
+    environment = os.environ | {"KUBECONFIG": str(tmp_path / "no-kubeconfig")}
+    done = subprocess.run(argv, stdout=writer, stderr=subprocess.PIPE, env=environment, check=False, timeout=60)
     os.close(writer)
 
     assert (done.returncode, done.stderr) == (ExitCode.REFUSED, b"")
