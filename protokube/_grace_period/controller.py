@@ -221,7 +221,7 @@ class GracePeriodController:
         states = [volume.state for volume in self._inventory.list_volumes()]
         problems = list(self._problems.values())
         if problems[1:]:
-            problems = [f"{problems[0]} (and {len(problems) - 1} more volumes)"]
+            problems = [f"{problems[0]} (and {len(problems) - 1} more)"]
         self.summary = Summary(
             leader=self._node,
             protected=states.count(PROTECTED),
