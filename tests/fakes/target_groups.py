@@ -17,7 +17,6 @@ PORT = 30080
 #: Every group is treated as one for QUIC, whose targets can be registered only with their ID.
 QUIC_SERVER_ID = "0x0123456789abcdef"
 REGISTRATION_SECONDS = 180
-DEREGISTRATION_SECONDS = 300
 
 
 def format_arn(name: str) -> str:
@@ -38,6 +37,7 @@ class FakeTargetGroups:
         #: The groups that lack the cluster's tag, so that kops' policy allows no change.
         self.untagged: set[str] = set()
         self.replacing: set[str] = set()
+        self.deregistration_seconds = 300
         #: Raised by every request.
         self.error: AgentError | None = None
         self.requests = 0
@@ -46,7 +46,7 @@ class FakeTargetGroups:
         now = self._clock.monotonic()
         states = {}
         for instance, target in self.groups.get(format_arn(name), {}).items():
-            if now >= target.deregistered + DEREGISTRATION_SECONDS:
+            if now >= target.deregistered + self.deregistration_seconds:
                 continue
             if now >= target.deregistered:
                 states[instance] = "draining"

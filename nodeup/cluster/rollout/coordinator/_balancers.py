@@ -54,6 +54,8 @@ class TargetQueue:
     pending: list[_BalancerTarget]
     #: The monotonic time at which the deregistration of a target was denied.
     denied: dict[_BalancerTarget, float] = field(default_factory=dict)
+    #: The monotonic time at which a target was first seen leaving its group.
+    leaving: dict[_BalancerTarget, float] = field(default_factory=dict)
 
     def advance(self, has_arrived: Callable[[_BalancerTarget], bool]) -> str:
         """Process some targets in turn. Return the names of the groups that remain, or "" if there are none."""
@@ -97,11 +99,18 @@ class Balancers:
             return find_dependent_groups(targets, listing.groups, taken) or targets
         return None
 
-    def deregister(self, queue: TargetQueue) -> str:
-        """Take a step towards leaving the groups. Return those that may still send traffic."""
+    def deregister(self, queue: TargetQueue, min_time: timedelta) -> str:
+        """Take a step towards leaving the groups. Return those that may still send traffic.
+
+        A target needs `min_time` to leave, even if its group's deregistration delay is shorter.
+        """
 
         def has_left(target: _BalancerTarget) -> bool:
-            departure = decide_departure(target, self._read_health(target))
+            now = self._clock.monotonic()
+            is_early = now - queue.leaving.get(target, now) < min_time.total_seconds()
+            departure = decide_departure(target, self._read_health(target), is_early=is_early)
+            if departure is Departure.WAIT:
+                queue.leaving.setdefault(target, now)
             if departure is not Departure.DEREGISTER:
                 return departure is Departure.DONE
             if target in queue.denied:

@@ -11,11 +11,16 @@ target groups" in the user guide for Network Load Balancers.
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping, Sequence
+from datetime import timedelta
 from enum import Enum
 
 from agents.clouds.protocol import _TargetHealth
 from nodeup.cluster.rollout.objects.record import _BalancerTarget
 from nodeup.cluster.rollout.objects.task import Preview
+
+#: "Deregistration delay" in the same guide recommends at least this much. kops gives the API's groups 30 seconds, and
+#: the cluster spec has no field for that.
+API_DEPARTURE_TIME = timedelta(seconds=120)
 
 
 class Departure(Enum):
@@ -79,13 +84,16 @@ def find_dependent_groups(
     return ", ".join(format_group(target) for target in targets if is_dependent(target))
 
 
-def decide_departure(target: _BalancerTarget, targets: Sequence[_TargetHealth]) -> Departure:
-    """Return what to do for a target, given the current targets of its group."""
+def decide_departure(target: _BalancerTarget, targets: Sequence[_TargetHealth], *, is_early: bool = False) -> Departure:
+    """Return what to do for a target, given the current targets of its group.
+
+    If `is_early` is True, the balancer may still use a target that it already reports as unused.
+    """
     state = _get_state(target, targets)
     if not target.was_healthy:
         return Departure.DONE  # It gets no traffic, so the deregistration delay would be wasted.
     others = {other.state for other in targets if other.instance != target.instance}
-    if state == "draining":
+    if state == "draining" or (state == "unused" and is_early):
         # A controller has deregistered it. If it was the last healthy one, only the eviction brings its pod elsewhere.
         return Departure.WAIT if "healthy" in others else Departure.DONE
     if state == "unused" or target.stays_registered:

@@ -102,6 +102,28 @@ def test_api_server_leaves_its_balancer_for_a_restart_and_keeps_its_pods(monkeyp
     assert set(cluster.states.values()) == {"healthy"}
 
 
+@pytest.mark.parametrize(("group", "seconds"), [("cp", 120), ("web", 30)])
+def test_only_api_server_waits_longer_than_a_short_deregistration_delay(monkeypatch, group: str, seconds: int) -> None:
+    cluster = BalancedCluster(monkeypatch, group)
+    cluster.elb.deregistration_seconds = 30
+    cluster.play(lambda _: "draining" in cluster.states.values())
+    deregistered = cluster.clock.monotonic()
+
+    cluster.play(lambda _: cluster.disruptions)
+
+    assert seconds <= cluster.clock.monotonic() - deregistered <= seconds + 20
+
+
+def test_rollout_completes_if_the_group_is_deleted_while_a_node_is_out(monkeypatch) -> None:
+    cluster = BalancedCluster(monkeypatch)
+    cluster.play(is_in(NodeStep.APPLYING))
+    del cluster.elb.groups[format_arn("web")]
+
+    rollout = cluster.play()
+
+    assert (rollout.phase, rollout.left_out) == (RolloutPhase.COMPLETE, ())
+
+
 @pytest.mark.parametrize("step", [NodeStep.DRAINING, NodeStep.APPLYING])
 @pytest.mark.parametrize("ending", ["abort", "abort --force", "failure"])
 def test_node_is_registered_again_however_the_rollout_ends(monkeypatch, step: NodeStep, ending: str) -> None:
