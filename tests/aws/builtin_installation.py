@@ -58,6 +58,8 @@ _GROUPS = (
 class BuiltinInstallation:
     """One control-plane node and one worker, which pull all images from a private registry."""
 
+    has_real_addons = False
+
     def __init__(self, bed: Bed, region: Region, executable: Path, stack: ExitStack) -> None:
         self._region = region
         self._stack = stack

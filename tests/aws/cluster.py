@@ -64,9 +64,9 @@ def running_cluster(
         kubeconfig = bed.directory / "administrator/kubeconfig"
         write_kubeconfig(kubeconfig, address, kubeconfig.parent)
         cluster = Cluster(bed, region, installation, KubernetesApi(address, kubeconfig.parent), kubeconfig, stack)
-        stack.enter_context(
-            run_periodically(CloudController(cluster.api, region.account, bed.network).reconcile, seconds=2)
-        )
+        if not installation.has_real_addons:
+            controller = CloudController(cluster.api, region.account, bed.network)
+            stack.enter_context(run_periodically(controller.reconcile, seconds=2))
         stack.enter_context(run_periodically(cluster.writer.write, seconds=write_pause))
         yield cluster
 
@@ -89,7 +89,7 @@ class Cluster:
         #: Holds the mocks that a test adds for the rest of the cluster's life.
         self.stack = stack
         self.writer = Writer(api)
-        self.check = ClusterCheck(bed, kubeconfig, self.machines)
+        self.check = ClusterCheck(bed, kubeconfig, self.machines, is_kubenet=not installation.has_real_addons)
 
     def reconnect(self) -> None:
         """Send further requests to the region's current load balancer, with the same credentials."""

@@ -10,7 +10,7 @@ from pathlib import Path
 
 from tests.aws.cluster import Cluster
 from tests.aws.ebs_driver import DRIVER, ZONE_LABEL
-from tests.aws.installation import VOLUME_GIB, ZONES
+from tests.aws.installation import CLUSTER, VOLUME_GIB, ZONES
 from tests.aws.kubernetes_api import ApiError, is_ready
 from tests.aws.storage import start_ebs_driver
 from tests.kubernetes.addons import CONTAINER
@@ -27,7 +27,10 @@ class Database:
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
         self._ec2 = cluster.region.client("ec2")
-        self._volume = self._ec2.create_volume(AvailabilityZone=ZONES[0], Size=VOLUME_GIB)["VolumeId"]
+        # kops allows the EBS driver to attach only volumes with this tag.
+        tags = [{"ResourceType": "volume", "Tags": [{"Key": "KubernetesCluster", "Value": CLUSTER}]}]
+        volume = self._ec2.create_volume(AvailabilityZone=ZONES[0], Size=VOLUME_GIB, TagSpecifications=tags)
+        self._volume = volume["VolumeId"]
         #: The argument of the pod's process. The volume's ID tells it from the processes of other tests.
         self._file = f"/data/{self._volume}"
         self._address = ""

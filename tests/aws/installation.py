@@ -48,6 +48,9 @@ class Installation(Protocol):
     The constructor prepares all downloads, while the test can still reach package registries.
     """
 
+    #: True if the cluster runs its own network plugin, cloud controller and EBS driver, and so needs no mocks of them.
+    has_real_addons: bool
+
     def create(self) -> None:
         """Create the cluster's state store and AWS resources."""
 

@@ -49,6 +49,8 @@ KOPS = os.environ.get("KOPS", "")
 
 
 class KopsInstallation:
+    has_real_addons = False
+
     def __init__(self, bed: Bed, region: Region, executable: Path) -> None:
         self._bed = bed
         self._region = region
@@ -86,14 +88,17 @@ class KopsInstallation:
             spec |= {"hooks": [WORKER_HOOK], "volumes": [volume], "volumeMounts": [EXTRA_MOUNT]}
         self.update()
 
-    def create_spec(self, *, workers: int, control_planes: int = 1) -> None:
+    def create_spec(
+        self, *, workers: int, control_planes: int = 1, networking: str = "kubenet", version: str = ""
+    ) -> None:
         """Run `kops create cluster`, which spreads the workers over one instance group per zone."""
         self.kops(
-            "create", "cluster", "--cloud=aws", "--dns=none", "--networking=kubenet", f"--zones={','.join(ZONES)}",
+            "create", "cluster", "--cloud=aws", "--dns=none", f"--networking={networking}",
+            f"--zones={','.join(ZONES)}",
             f"--control-plane-zones={','.join(ZONES[:control_planes])}",
             f"--node-count={workers}", f"--network-cidr={VPC_CIDR}",
             f"--image={ACCOUNT}/{IMAGE_NAME}", f"--control-plane-size={INSTANCE_TYPE}", f"--node-size={INSTANCE_TYPE}",
-            f"--channel={WEB}/channel", f"--kubernetes-version={self.kubernetes_versions[0]}",
+            f"--channel={WEB}/channel", f"--kubernetes-version={version or self.kubernetes_versions[0]}",
         )  # fmt: skip
         with self.editing("cluster") as spec:
             fit_spec(spec, self._web)

@@ -3,10 +3,18 @@
 from __future__ import annotations
 
 from datetime import datetime, timedelta
+from typing import Any
 from zoneinfo import ZoneInfo
 
+from tests.aws.cluster import Cluster
 from tests.aws.installation import CLUSTER, WORKER_GROUP
 from tests.aws.workstation import Workstation
+
+
+def install_kernel(cluster: Cluster, instance: Any) -> None:
+    """Run the hook by which the installation of a kernel requests a reboot."""
+    variables = "DPKG_MAINTSCRIPT_PACKAGE=linux-image-amd64 DPKG_MAINTSCRIPT_NAME=postinst"
+    cluster.inspect(instance, f"{variables} /etc/kernel/postinst.d/unattended-upgrades")
 
 
 def assert_only_pending_node_reboots_within_window(workstation: Workstation) -> None:
@@ -17,9 +25,7 @@ def assert_only_pending_node_reboots_within_window(workstation: Workstation) -> 
     assert "No node needs a reboot." in run(*command)
     worker = cluster.instances(WORKER_GROUP)[-1]
     before = cluster.nodes()
-    # The installation of a kernel runs this hook.
-    variables = "DPKG_MAINTSCRIPT_PACKAGE=linux-image-amd64 DPKG_MAINTSCRIPT_NAME=postinst"
-    cluster.inspect(worker, f"{variables} /etc/kernel/postinst.d/unattended-upgrades")
+    install_kernel(cluster, worker)
     run("kubectl", "wait", f"node/{worker.id}", "--for=condition=RebootRequired", "--timeout=2m")
     assert "protokube_reboot_required 1" in cluster.inspect(worker, "cat /run/node-agents/metrics/protokube.prom")
     zone = ZoneInfo("Europe/Berlin")

@@ -17,6 +17,8 @@ _DRIVERS = "/apis/storage.k8s.io/v1/csidrivers"
 @cache
 def start_ebs_driver(cluster: Cluster) -> None:
     """Run the driver for the rest of the cluster's life. A second call does nothing."""
+    if cluster.installation.has_real_addons:
+        return
     if cluster.api.is_missing(f"{_DRIVERS}/{DRIVER}"):  # kops installs this object.
         spec = {"attachRequired": True, "podInfoOnMount": False, "fsGroupPolicy": "File"}
         cluster.api.request("POST", _DRIVERS, {"metadata": {"name": DRIVER}, "spec": spec})

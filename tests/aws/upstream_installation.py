@@ -43,7 +43,7 @@ class UpstreamInstallation(KopsInstallation):
 
     def _push(self, reference: str) -> None:
         """Put an image into the registry mirror, and serve its manifest at the official registry, where kops asks."""
-        name = self._push_image(self._build_image(reference))
+        name = self._push_original(reference)
         registry, _, path = reference.partition("/")
         repository, _, tag = path.rpartition(":")
         manifest = host(self._crane, "manifest", name, "--insecure").stdout.encode()
@@ -51,6 +51,10 @@ class UpstreamInstallation(KopsInstallation):
             f"{registry}/v2/": b"{}",
             f"{registry}/v2/{repository}/manifests/{tag}": manifest,
         }
+
+    def _push_original(self, reference: str) -> str:
+        """Put an image into the registry mirror, and return its name there."""
+        return self._push_image(self._build_image(reference))
 
     def _build_image(self, reference: str) -> Image:
         if "/etcd-manager/" in reference and GO_ETCD_MANAGER:

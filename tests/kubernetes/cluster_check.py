@@ -26,7 +26,7 @@ from tests.aws.kubernetes_api import is_ready
 from tests.kubernetes.addons import CONTAINER
 from tests.kubernetes.write_state_store import write_kubeconfig
 from tests.machines.harness.bed import Bed
-from tests.machines.harness.machine import Machine
+from tests.machines.harness.machine import Machine, cgroup_root
 from tests.machines.harness.shell import HarnessError, eventually, host
 
 #: The check covers every Service, Deployment and claim in this namespace.
@@ -181,8 +181,13 @@ def request_service(machine: Machine, address: str, count: int) -> set[str]:
 
 
 def run_curl(machine: Machine, *arguments: str) -> subprocess.CompletedProcess[str]:
-    """Run curl in a machine's network, with a new connection and a timeout of one second for each request."""
+    """Run curl in a machine's network, with a new connection and a timeout of one second for each request.
+
+    Cilium translates the address of a Service only for the processes in the machine's cgroup.
+    """
+    group = cgroup_root() / "node-agents" / machine.namespace / "payload/commands"
     return host(
+        "sh", "-c", 'mkdir -p "$0" && echo $$ > "$0/cgroup.procs" && exec "$@"', group,
         "nsenter", f"--net=/run/netns/{machine.namespace}", "curl", "--silent", "--fail", "--fail-early", "--noproxy",
         "*", "--max-time", 1, "--header", "Connection: close", *arguments, check=False,
     )  # fmt: skip

@@ -246,7 +246,7 @@ def fit_spec(spec: dict[str, Any], web: Path) -> None:
         },
         {"name": "runc", "path": WRAPPER, "content": wrapper, "mode": "0755"},
     ]
-    spec["kubeProxy"] = {"conntrackMaxPerCore": 0}
+    spec["kubeProxy"] = spec.get("kubeProxy", {}) | {"conntrackMaxPerCore": 0}
     spec["kubelet"] |= {"evictionHard": "memory.available<50Mi", "imageGCHighThresholdPercent": 100}
 
 

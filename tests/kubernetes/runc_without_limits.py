@@ -1,9 +1,9 @@
 #!/usr/bin/python3 -IS
 """A runc wrapper for test machines, which have no cgroup controllers and cannot lower OOM scores.
 
-containerd calls this instead of runc. It removes resource limits and negative OOM scores from a container's
-configuration, and then runs runc. It is called a dozen times per container, so imports that only one call needs are
-deferred.
+containerd calls this instead of runc. It removes resource limits, negative OOM scores and the capabilities that
+the machine lacks from a container's configuration, and then runs runc. It is called a dozen times per container, so
+imports that only one call needs are deferred.
 """
 
 import os
@@ -11,6 +11,7 @@ import sys
 from itertools import pairwise
 
 RUNC = "/usr/sbin/runc"
+WITHHELD = ("CAP_IPC_LOCK", "CAP_SYS_MODULE", "CAP_SYS_RESOURCE")
 
 
 def main() -> None:
@@ -41,6 +42,8 @@ def remove_limits(directory: str) -> None:
         del resources[limit]
     process = config["process"]
     process["oomScoreAdj"] = max(0, process.get("oomScoreAdj", 0))
+    for names in process.get("capabilities", {}).values():
+        names[:] = [name for name in names if name not in WITHHELD]
     path.write_text(json.dumps(config))
 
 

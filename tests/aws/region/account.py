@@ -7,6 +7,7 @@ Sources: the EC2 API Reference (AttachVolume, error codes) and "Amazon EC2 insta
 from __future__ import annotations
 
 import json
+import re
 import secrets
 import threading
 from collections.abc import Iterator
@@ -16,10 +17,12 @@ from unittest.mock import patch
 
 from moto.autoscaling.exceptions import ValidationError
 from moto.autoscaling.models import AutoScalingBackend, InstanceState, autoscaling_backends
+from moto.core.responses import ActionResult
 from moto.core.types import Base64EncodedString
 from moto.ec2.exceptions import EC2ClientError, VolumeInUseError
 from moto.ec2.models import ec2_backends
 from moto.ec2.models.elastic_block_store import EBSBackend
+from moto.ec2.models.fleets import Fleet
 from moto.ec2.models.instances import Instance, InstanceBackend
 from moto.ec2.models.launch_templates import LaunchTemplateVersion
 from moto.ec2.models.subnets import SubnetBackend
@@ -27,6 +30,7 @@ from moto.ec2.models.vpcs import VPCBackend
 from moto.elbv2.models import elbv2_backends
 from moto.iam.exceptions import NotFoundException
 from moto.iam.models import iam_backends
+from moto.iam.responses import IamResponse
 from moto.s3.models import FakeKey, S3Backend, s3_backends
 from moto.sts.models import sts_backends
 
@@ -40,6 +44,9 @@ REGION = "eu-west-1"
 ROOT_DEVICE = "/dev/sda1"
 #: Lifetime of an instance role's credentials.
 SESSION_SECONDS = 6 * 3600
+#: The type in the ARN of an EC2 resource, by the prefix of its ID, and by the operation that creates it.
+_TYPES_BY_PREFIX = {"i": "instance", "lt": "launch-template", "vol": "volume"}
+_CREATED_TYPES = {"CreateFleet": "fleet", "CreateLaunchTemplate": "launch-template", "RunInstances": "instance"}
 
 _attach_volume = EBSBackend.attach_volume
 _delete_subnet = SubnetBackend.delete_subnet
@@ -75,6 +82,8 @@ class Account:
         replacements = (
             (EBSBackend, "attach_volume", _strict_attach_volume),
             (EBSBackend, "detach_volume", _strict_detach_volume),
+            (Fleet, "create_on_demand_requests", _launch_fleet_instance),
+            (IamResponse, "list_instance_profiles", _list_instance_profiles),
             (InstanceBackend, "run_instances", _run_instances_and_tag_volumes),
             (S3Backend, "list_object_versions", _list_versions_without_copies),
             (SubnetBackend, "delete_subnet", _delete_subnet_and_association),
@@ -136,14 +145,23 @@ class Account:
                 version = self.ec2.get_launch_template(launched["LaunchTemplateId"]).get_version(launched["Version"])
                 profile = version.data["IamInstanceProfile"]["Name"]
                 (role,) = self._iam.get_instance_profile(profile).roles
-                session = self._sts.assume_role(REGION, instance.id, role.arn, None, SESSION_SECONDS, None)
-                self._sessions[instance.id] = self.keys[session.access_key_id] = Credentials(
-                    key_id=session.access_key_id,
-                    secret=session.secret_access_key,
-                    token=session.session_token,
-                    role=role.name,
-                )
+                self._sessions[instance.id] = self.start_session(role.name, instance.id)
             return self._sessions[instance.id]
+
+    def start_session(self, role: str, name: str) -> Credentials:
+        """Return new temporary credentials of a role."""
+        session = self._sts.assume_role(REGION, name, self._iam.get_role(role).arn, None, SESSION_SECONDS, None)
+        credentials = Credentials(
+            key_id=session.access_key_id, secret=session.secret_access_key, token=session.session_token, role=role
+        )
+        self.keys[credentials.key_id] = credentials
+        return credentials
+
+    def get_trust_policy(self, role: str) -> dict[str, Any]:
+        return json.loads(self._iam.get_role(role).assume_role_policy_document)
+
+    def read_object(self, bucket: str, key: str) -> bytes:
+        return self._s3.get_object(bucket, key).value
 
     def authorize(self, call: Call, signer: Signer) -> None:
         """Raise AwsError unless the signer's role allows the request."""
@@ -154,26 +172,34 @@ class Account:
             policies = [json.loads(text) for text in self._iam.get_role(role).policies.values()]
         except NotFoundException:
             raise AwsError(403, "AccessDenied", f"Role {role} was deleted") from None
+        requested = {f"aws:RequestTag/{key}": value for key, value in call.request_tags.items()}
         for action, resource in self._permissions(call, signer.service):
-            if not is_allowed(policies, action, resource, self._resource_tags(resource)):
+            if not is_allowed(policies, action, resource, requested | self._resource_tags(resource)):
                 if policies:  # kops deletes a role's policies before the role, while its machines are still running.
                     self.denied.append(f"{role} {action} {resource}")
                 code = "UnauthorizedOperation" if signer.service == "ec2" else "AccessDenied"
                 raise AwsError(403, code, f"Role {role} is not authorized to perform: {action} on resource: {resource}")
 
-    @staticmethod
-    def _permissions(call: Call, service: str) -> list[tuple[str, str]]:
+    def _permissions(self, call: Call, service: str) -> list[tuple[str, str]]:
         if service == "s3":
             return s3_permissions(call)
         if service == "elasticloadbalancing" and not call.operation.startswith("Describe"):
             return [(f"{service}:{call.operation}", call.parameters.get("TargetGroupArn", "*"))]
-        kinds = {"VolumeId": "volume", "InstanceId": "instance"} if service == "ec2" else {}
-        arns = [
-            f"arn:aws:ec2:{REGION}:{ACCOUNT}:{kinds[name]}/{value}"
-            for name, value in call.parameters.items()
-            if name in kinds
-        ]
+        resources = self._list_ec2_resources(call) if service == "ec2" else []
+        arns = [f"arn:aws:ec2:{REGION}:{ACCOUNT}:{resource}" for resource in resources]
         return [(f"{service}:{call.operation}", arn) for arn in arns or ["*"]]
+
+    def _list_ec2_resources(self, call: Call) -> list[str]:
+        """Return TYPE/ID for each instance, launch template and volume that a request changes or creates."""
+        if call.operation.startswith("Describe"):
+            return []
+        if created := _CREATED_TYPES.get(call.operation):
+            return [f"{created}/new"]
+        fields = call.parameters
+        ids = [fields[name] for name in fields if re.fullmatch(r"(Instance|Resource|Volume)Id(\.\d+)?", name)]
+        if template := self.ec2.launch_template_name_to_ids.get(fields.get("LaunchTemplateName")):
+            ids.append(template)
+        return [f"{kind}/{item}" for item in ids if (kind := _TYPES_BY_PREFIX.get(item.partition("-")[0]))]
 
     def _resource_tags(self, arn: str) -> dict[str, str]:
         if arn.startswith("arn:aws:elasticloadbalancing:"):
@@ -199,6 +225,26 @@ def _run_instances_and_tag_volumes(backend: Any, *args: Any, **kwargs: Any) -> A
             if specification["ResourceType"] == "volume":
                 kwargs["tags"]["volume"] = {tag["Key"]: tag["Value"] for tag in specification["Tags"]}
     return _run_instances(backend, *args, **kwargs)
+
+
+def _launch_fleet_instance(fleet: Any, _capacity: float) -> None:
+    """Launch the one instance that Karpenter requests. moto would ignore the template's role, groups and disks."""
+    spec = fleet.launch_specs[0]
+    interfaces = fleet.ec2_backend._get_template_from_args(spec.launch_template_spec).data.get("NetworkInterfaces", ())
+    groups = [group for interface in interfaces for group in interface["Groups"]]
+    (instance,) = fleet.ec2_backend.run_instances(
+        spec.image_id, 1, None, groups, launch_template=spec.launch_template_spec, instance_type=spec.instance_type,
+        is_instance_type_default=False, region_name=REGION, subnet_id=spec.subnet_id, tags=spec.tag_specifications,
+    ).instances  # fmt: skip
+    fleet.on_demand_instances.append({"id": instance.id, "instance": instance, "launch_spec": spec})
+    fleet.fulfilled_capacity += 1
+
+
+def _list_instance_profiles(response: Any) -> ActionResult:
+    """Apply the path prefix. Karpenter deletes the profiles that this returns, and moto would return those of kops."""
+    prefix = response._get_param("PathPrefix", "/")
+    profiles = response.backend.get_instance_profiles()
+    return ActionResult({"InstanceProfiles": [profile for profile in profiles if profile.path.startswith(prefix)]})
 
 
 def _list_versions_without_copies(backend: Any, *args: Any, **kwargs: Any) -> Any:

@@ -6,6 +6,7 @@ Guide.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
 from dataclasses import dataclass
 from urllib.parse import parse_qsl, unquote
@@ -47,6 +48,13 @@ class Call:
     def operation(self) -> str:
         """The operation of a query or JSON API, such as AttachVolume."""
         return self.parameters.get("Action") or self.headers.get("x-amz-target", "").rpartition(".")[2]
+
+    @property
+    def request_tags(self) -> dict[str, str]:
+        """The tags that an EC2 request sets."""
+        fields = self.parameters
+        names = [name for name in fields if re.fullmatch(r"(TagSpecification\.\d+\.)?Tag\.\d+\.Key", name)]
+        return {fields[name]: fields.get(f"{name.removesuffix('Key')}Value", "") for name in names}
 
     @property
     def s3_path(self) -> str:

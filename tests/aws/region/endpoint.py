@@ -20,6 +20,7 @@ from werkzeug.test import EnvironBuilder, run_wsgi_app
 
 from agents.pki.issue import CertificateRequest, CertificateUsage, create_self_signed_ca, issue_certificate
 from agents.pki.keypair import Keypair, generate_ec_key
+from tests.aws.region import web_identity
 from tests.aws.region.account import REGION, Account
 from tests.aws.region.calls import AwsError, Call
 from tests.aws.region.public_access import PublicAccess
@@ -28,6 +29,8 @@ from tests.aws.region.signatures import Signer, verify
 
 #: Services that have one endpoint for all regions.
 _GLOBAL_SERVICES = frozenset({"iam", "route53"})
+#: The operations that the real addons call and can do without. moto lacks them.
+_UNSUPPORTED = frozenset({"DescribeInstanceTopology"})
 _REGION_IN_HOST = re.compile(r"\b[a-z]{2}-[a-z]+-\d\b")
 
 
@@ -50,10 +53,12 @@ class Endpoint:
         with self._account.lock:
             bucket_headers = self._bucket_headers(call) if service == "s3" else {}
             try:
+                if service == "sts" and call.operation == web_identity.OPERATION:
+                    return web_identity.assume_role(self._account, call)
                 signer = self._authorize(call, is_bucket=bool(bucket_headers))
+                response = self._call_moto(call, signer)
             except AwsError as error:
                 return _error_response(call, service, error, bucket_headers)
-            response = self._call_moto(call, signer)
             if signer.service in self.after_request:
                 self.after_request[signer.service]()
         return Response(response.status, response.body, {**response.headers, **bucket_headers})
@@ -74,6 +79,8 @@ class Endpoint:
         return {"x-amz-bucket-region": REGION} if self._account.has_bucket(call.s3_path.split("/")[1]) else {}
 
     def _call_moto(self, call: Call, signer: Signer) -> Response:
+        if call.operation in _UNSUPPORTED:
+            raise AwsError(400, "UnsupportedOperation", "The operation is not available in this region.")
         headers = {
             name: value
             for name, value in call.headers.items()

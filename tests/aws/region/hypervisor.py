@@ -36,8 +36,17 @@ mkdir -p /sys/hypervisor
 echo ec2e1916-9099-7caf-fd21-012345abcdef > /sys/hypervisor/uuid
 mount -o remount,ro /sys
 """
-#: The network namespace outlives a reboot, and would keep forwarding node ports with kube-proxy's old rules.
-_RESET_PACKET_FILTER = """\
+#: systemd mounts this only outside containers. Each mount is a new, empty file system.
+_BPF = """\
+mount -o remount,rw /sys
+mkdir -p /sys/fs/bpf
+mount -o remount,ro /sys
+mount -t bpf bpf /sys/fs/bpf
+"""
+#: The network namespace outlives a reboot. It would keep the network plugin's devices, and forward node ports with
+#: kube-proxy's old rules.
+_RESET_NETWORK = """\
+for link in $(ip -brief link | cut -d ' ' -f 1 | cut -d @ -f 1 | grep -vx -e lo -e eth0); do ip link del $link; done
 if [ -x /usr/sbin/iptables ]; then
   for table in nat filter mangle; do /usr/sbin/iptables -t $table -F && /usr/sbin/iptables -t $table -X; done
 fi
@@ -116,7 +125,7 @@ class Hypervisor:
         scripts = [
             self._disk_script(attachment.volume, number) for number, attachment in enumerate(launched_with, start=1)
         ]
-        self._install_image(machine, _HYPERVISOR + _RESET_PACKET_FILTER + "".join(scripts))
+        self._install_image(machine, _HYPERVISOR + _BPF + _RESET_NETWORK + "".join(scripts))
         machine.start()
         for attachment in launched_with:
             attachment.status = "attached"

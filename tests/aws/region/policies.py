@@ -26,7 +26,7 @@ def _statement_applies(statement: Mapping[str, Any], action: str, resource: str,
     conditions = statement.get("Condition", {})
     return (
         any(fnmatchcase(action.lower(), pattern.lower()) for pattern in _as_list(statement["Action"]))
-        and any(fnmatchcase(resource, pattern) for pattern in _as_list(statement["Resource"]))
+        and any(fnmatchcase(resource, pattern) for pattern in _as_list(statement.get("Resource", "*")))
         and all(
             _is_condition_met(operator, context.get(key), expected)
             for operator, keys in conditions.items()

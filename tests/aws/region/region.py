@@ -35,7 +35,7 @@ IMAGE_NAME = "debian-12-amd64"
 #: The hosts of the ECR credential provider and of Kubernetes releases. `Endpoint.files` can serve files for them.
 DOWNLOAD_HOSTS = ("artifacts.k8s.io", "dl.k8s.io")
 #: The registries in which kops looks up digests. A name resolves once `Endpoint.files` has the registry's /v2/.
-REGISTRY_HOSTS = ("registry.k8s.io", "public.ecr.aws")
+REGISTRY_HOSTS = ("registry.k8s.io", "public.ecr.aws", "quay.io")
 
 
 class Region:
