@@ -13,12 +13,13 @@ import sys
 from tests.kubernetes.assets import CONTAINERD, LIBRARIES, PROXY, RUNTIME, unpack_debian_packages
 from tests.kubernetes.programs import older_kubernetes_programs, stand_ins
 from tests.machines.conftest import get_executable_directory
-from tests.machines.harness.rootfs import debian_tree
+from tests.machines.harness.rootfs import SERVER, debian_tree
 
 
 def main() -> None:
     """Fill the cache."""
     print(debian_tree())
+    print(debian_tree(SERVER))
     print(stand_ins())  # This also downloads Kubernetes.
     print(older_kubernetes_programs())
     for packages in (CONTAINERD, RUNTIME, LIBRARIES, PROXY):

@@ -15,7 +15,8 @@ from typing import Self
 
 from tests.machines.harness.machine import Machine, cgroup_root
 from tests.machines.harness.network import Network
-from tests.machines.harness.rootfs import CACHE, debian_tree
+from tests.machines.harness.rootfs import CACHE, SERVER_SUFFIX, SUITE, debian_tree
+from tests.machines.harness.server import Server, serve_dhcp
 from tests.machines.harness.shell import eventually, host
 from tests.machines.harness.volume import Volume
 
@@ -26,17 +27,23 @@ _INITIAL_PID_NAMESPACE = 0xEFFFFFFC
 class Bed:
     """The network, machines and volumes of one test. Set KEEP_MACHINES=1 to keep the files for inspection."""
 
-    def __init__(self, name: str) -> None:
-        self.tree = debian_tree()
+    def __init__(self, name: str, suite: str = SUITE) -> None:
+        self.tree = debian_tree(suite)
+        self._has_servers = suite.endswith(SERVER_SUFFIX)
         remove_stale_beds()
         self.directory = Path(tempfile.mkdtemp(prefix=f"bed-{os.getpid()}-", dir=CACHE))
         self.network = Network(f"{os.getpid()}-{name}", self.directory)
         self._machines: list[Machine] = []
         self._volumes: list[Volume] = []
+        if self._has_servers:
+            serve_dhcp(self.network, self.tree)
 
     def machine(self, name: str, number: int = 11) -> Machine:
         """Return a machine that has not been booted yet, with the address PREFIX.number."""
-        machine = Machine(self.network, self.directory / name, self.tree, name=name, number=number)
+        kind = Server if self._has_servers else Machine
+        machine = kind(self.network, self.directory / name, self.tree, name=name, number=number)
+        if isinstance(machine, Server):
+            machine.install_services()
         self._machines.append(machine)
         return machine
 

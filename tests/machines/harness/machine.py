@@ -129,7 +129,7 @@ class Machine:
         self.put(
             "/usr/local/lib/machines/devices", "".join(v.device_line(device) for device, v in self._volumes.items())
         )
-        self._network.plug(self.namespace, self.number)
+        self._connect()
         self._cgroup.mkdir(parents=True)
         binds = []
         for path in PLAIN_DIRECTORIES:
@@ -256,6 +256,9 @@ class Machine:
         return re.sub(r"\x1b\[[0-9;?]*[a-zA-Z]", "", log.read_text(errors="replace")) if log.exists() else ""
 
     # Internal helpers.
+
+    def _connect(self) -> None:
+        self._network.plug(self.namespace, self.number)
 
     def _on_disk(self, path: str) -> Path:
         relative = path.lstrip("/")

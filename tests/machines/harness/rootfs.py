@@ -18,8 +18,12 @@ from tests.machines.harness.shell import HarnessError, host
 
 ROOT = Path(__file__).resolve().parents[3]
 CACHE = Path(os.environ.get("NODE_AGENTS_CACHE", ROOT / ".cache")) / "machines"
-#: The Debian release that machines boot: bookworm (12) or trixie (13).
+#: The Debian release that machines boot: bookworm (12) or trixie (13). With the suffix "-server", they run the services
+#: of server.py.
 SUITE = os.environ.get("DEBIAN_SUITE") or "bookworm"
+SERVER_SUFFIX = "-server"
+#: The machine that is closest to kops' default image.
+SERVER = f"trixie{SERVER_SUFFIX}"
 
 PACKAGES = (
     "systemd", "systemd-sysv", "dbus", "libpam-systemd", "udev", "cloud-init", "python3", "python3-yaml",
@@ -28,6 +32,8 @@ PACKAGES = (
     # Packages that kops installs on a Debian node. They are preinstalled, so that apply needs no package archive.
     "libapparmor1", "libseccomp2", "util-linux", "nftables", "chrony", "logrotate", "unattended-upgrades",
 )  # fmt: skip
+#: dnsmasq runs only outside the machines, as their DHCP server.
+SERVER_PACKAGES = ("netplan.io", "systemd-resolved", "needrestart", "dnsmasq-base")
 
 HOST_TOOLS = {"mmdebstrap": "mmdebstrap", "systemd-nspawn": "systemd-container", "ip": "iproute2", "losetup": "mount"}
 
@@ -100,12 +106,14 @@ def find_debian_mirror() -> str:
 
 def build(suite: str, tree: Path) -> None:
     """Bootstrap Debian in a temporary directory, prepare it, and rename it to `tree`."""
+    release = suite.removesuffix(SERVER_SUFFIX)
+    packages = PACKAGES if suite == release else (*PACKAGES, *SERVER_PACKAGES)
     with tempfile.TemporaryDirectory(dir=CACHE) as directory:
         part = Path(directory) / "tree"
         host(
-            "mmdebstrap", "-q", "--variant=minbase", f"--include={','.join(PACKAGES)}",
+            "mmdebstrap", "-q", "--variant=minbase", f"--include={','.join(packages)}",
             "--aptopt=Acquire::Languages none", "--dpkgopt=force-unsafe-io", "--dpkgopt=path-exclude=/usr/share/man/*",
-            "--dpkgopt=path-exclude=/usr/share/doc/*", suite, part, find_debian_mirror(), timeout=900,
+            "--dpkgopt=path-exclude=/usr/share/doc/*", release, part, find_debian_mirror(), timeout=900,
         )  # fmt: skip
         prepare(part)
         part.chmod(0o755)
