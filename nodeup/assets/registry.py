@@ -22,6 +22,7 @@ from agents.codec.documents import parse_json
 from agents.errors import AccessError, DeadlineError, NotFoundError, SpecError, TransientError, VerificationError
 from agents.net.http import HttpClient, HTTPError, HTTPException, HTTPResponse
 from nodeup._activity import report_transfer
+from nodeup.assets._dns_gap import send_despite_dns_gap
 from nodeup.assets._registry_trust import load_registry_trust
 from nodeup.assets.mirrors import ANY_REGISTRY, get_api_root
 from nodeup.assets.registry_access import RegistryAccess, RegistryLogin
@@ -250,7 +251,7 @@ class RegistryClient:
         if self._authorization:
             headers["Authorization"] = self._authorization
         try:
-            return self._http.open(url + self._query, method=method, headers=headers)
+            return send_despite_dns_gap(lambda: self._http.open(url + self._query, method=method, headers=headers))
         except HTTPError:
             raise
         except (OSError, HTTPException, ValueError) as error:
@@ -280,7 +281,8 @@ class RegistryClient:
         if login is not None and (realm.startswith("https://") or self._base.startswith("http://")):
             headers["Authorization"] = login.format_basic_auth()
         try:
-            with self._http.open(f"{realm}?{urllib.parse.urlencode(fields)}", headers=headers) as response:
+            url = f"{realm}?{urllib.parse.urlencode(fields)}"
+            with send_despite_dns_gap(lambda: self._http.open(url, headers=headers)) as response:
                 body = parse_json(response.read(MAX_MANIFEST_BYTES))
         except HTTPError as error:
             with error:

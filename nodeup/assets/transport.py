@@ -15,6 +15,7 @@ from pathlib import Path
 
 from agents.errors import AccessError, AgentError, NotFoundError, RefusedError, SpecError, TransientError
 from agents.net.http import HttpClient, HTTPError, HTTPException, HTTPResponse
+from nodeup.assets._dns_gap import send_despite_dns_gap
 from nodeup.assets.registry_access import RegistryAccess
 
 #: Timeout for connecting, and for each read. Upstream allows 30 s for each, and 3 minutes for the whole body.
@@ -130,8 +131,9 @@ class DownloadTransport:
 
     def _request(self, url: str, range_: str) -> HTTPResponse:
         headers = {"Accept-Encoding": "identity", "User-Agent": "node-agents", **({"Range": range_} if range_ else {})}
+        client = HttpClient(timeout_seconds=self._timeout, environment=self._environment)
         try:
-            return HttpClient(timeout_seconds=self._timeout, environment=self._environment).open(url, headers=headers)
+            return send_despite_dns_gap(lambda: client.open(url, headers=headers))
         except HTTPError as error:
             with error:
                 raise _error_for_status(url, error.code) from error
