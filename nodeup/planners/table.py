@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 
+from nodeup.planners._needrestart import plan_needrestart
 from nodeup.planners.azure import plan_azure
 from nodeup.planners.bootstrap_client import plan_bootstrap_client
 from nodeup.planners.channels import plan_channels
@@ -75,6 +76,7 @@ PLANNERS: tuple[Planner, ...] = (
     Planner("NTPBuilder", plan_ntp),
     Planner("DirectoryBuilder", plan_directories),
     Planner("UpdateServiceBuilder", plan_update_service),
+    Planner("", plan_needrestart),
     Planner("VolumesBuilder", plan_volumes),
     Planner("", plan_kernel_modules),
     Planner("ContainerdBuilder", plan_containerd),

@@ -7,6 +7,7 @@ from dataclasses import replace
 import pytest
 
 from agents.errors import SpecError
+from nodeup.planners._needrestart import plan_needrestart
 from nodeup.planners.containerd import plan_containerd
 from nodeup.planners.context import Profile
 from nodeup.planners.directories import plan_directories
@@ -26,6 +27,12 @@ _MODULES = "/etc/modules-load.d/99-kubernetes.conf"
 def test_firewalld_is_disabled_on_rhel_10_but_not_rhel_9() -> None:
     assert "file:/etc/kops/firewalld-disabled" in by_id(plan_firewall(plan_context(distribution="rhel10")))
     assert "file:/etc/kops/firewalld-disabled" not in by_id(plan_firewall(plan_context(distribution="rhel9")))
+
+
+def test_needrestart_is_configured_only_by_the_native_profile_on_the_debian_family() -> None:
+    assert len(by_id(plan_needrestart(plan_context(distribution="ubuntu2404")))) == 1
+    assert by_id(plan_needrestart(plan_context(distribution="ubuntu2404", profile=Profile.KOPS))) == {}
+    assert by_id(plan_needrestart(plan_context(distribution="rhel9"))) == {}
 
 
 def test_container_optimized_os_gets_executable_bind_mounts() -> None:
