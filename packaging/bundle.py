@@ -12,6 +12,8 @@ dynamic loader, so that child processes (systemctl, mount, etcd) do not inherit 
 the file is invoked selects the program: protokube, etcd-manager, etcd-manager-ctl, etcd-backup, etcd-backup-ctl and
 etcd-dump are links to it. A start that finds damaged files in the unpacked copy replaces them.
 
+After its last command, the stub holds the script that the short form of the pasted item extracts.
+
 The archive has two parts. The first holds Python and all libraries, and is cached for each parts.lock. The second holds
 this project's packages. Both are built by the bundled Python, in the format that pack.py describes. Either architecture
 can be built on the other.
@@ -35,9 +37,12 @@ import zipfile
 from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parent))
+sys.path.insert(1, str(Path(__file__).resolve().parent.parent))
 import zstd_frames
 from parts import ARCHITECTURES, CACHE, PYTHON_MINOR, ROOT
 from runtime import build_runtime_archive, compile_and_pack, get_host_architecture
+
+from nodeup.cluster._spec_part import render_installer
 
 #: The stub is POSIX sh. It may use only options that GNU coreutils, BusyBox and Rust coreutils all support.
 SHELL_STUB = """\
@@ -157,7 +162,8 @@ loader=$home/libexec/${0##*/} && [ -e "$loader" ] || loader=$home/libexec/nodeup
 case $0 in /*) self=$0 ;; esac   # otherwise, `pgrep -f nodeup` would match every agent
 set -- "$home/bin/python3" -I -S -B "$home/start.py" "${0##*/}" "$self" "$@"
 exec "$loader" --argv0 "$home/bin/python3" --library-path "$home/lib" "$@"
-#=== archive ===
+#=== installer ===
+%(installer)s#=== archive ===
 """
 
 #: The names that select a program in START_SCRIPT.
@@ -247,7 +253,7 @@ def build_executable(out: Path, architecture: str = "", *, source: Path = ROOT, 
             (home / "libexec" / program).symlink_to("../lib/ld-linux.so")
         project_archive = compile_and_pack(home, scratch / "own.packed", "--last")
         payload = libraries.read_bytes() + project_archive.read_bytes()
-    executable = _prepend_stub(payload)
+    executable = _prepend_stub(payload, render_installer((source / "nodeup/data/node-agents.sh").read_text()))
     target = out / "nodeup"
     part = out / f".nodeup.{os.getpid()}.part"  # Concurrent builds may share the output directory.
     part.write_bytes(executable)
@@ -283,8 +289,7 @@ def build_wheel(out: Path, tree: Path = ROOT) -> Path:
 
 def open_payload(executable: Path) -> tarfile.TarFile:
     """Open the archive inside a single-file executable."""
-    marker = SHELL_STUB.splitlines(keepends=True)[-1].encode()
-    payload = executable.read_bytes().partition(marker)[2]
+    payload = executable.read_bytes().partition(b"\n#=== archive ===\n")[2]
     xz_bytes = payload.index(_ZSTD_BOUNDARY) + 2
     tar = io.BytesIO()
     tar.write(lzma.decompress(payload[:xz_bytes]))
@@ -293,13 +298,14 @@ def open_payload(executable: Path) -> tarfile.TarFile:
     return tarfile.open(fileobj=tar, mode="r:")
 
 
-def _prepend_stub(payload: bytes) -> bytes:
+def _prepend_stub(payload: bytes, installer: str = "") -> bytes:
     """Return the executable for a tar archive that is compressed as two xz streams, followed by zstd frames."""
     half = payload.index(XZ_STREAM_BOUNDARY) + 2
     xz_bytes = payload.index(_ZSTD_BOUNDARY) + 2
     stub = SHELL_STUB % {
         "digest": hashlib.sha256(payload).hexdigest()[:16],
-        "lines": SHELL_STUB.count("\n") + 1,
+        "lines": SHELL_STUB.count("\n") + installer.count("\n") + 1,
+        "installer": installer,
         "half": half,
         "rest": half + 1,
         "xz": xz_bytes,

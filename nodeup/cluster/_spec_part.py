@@ -2,6 +2,9 @@
 
 The part is a script (nodeup/data/node-agents.sh). It is an item of `additionalUserData`, or of `fileAssets` for
 Karpenter, to which kops does not pass `additionalUserData` since 1.34 (pkg/model/bootstrapscript.go).
+
+Executables after 0.6.0 contain that script. An item of `additionalUserData` can then be a short script that only
+downloads the executable (nodeup/data/node-agents-short.sh).
 """
 
 from __future__ import annotations
@@ -21,6 +24,8 @@ from nodeup.spec.section import Section
 
 USER_DATA = "additionalUserData"
 FILE_ASSETS = "fileAssets"
+#: In an executable, the script follows this line (packaging/bundle.py).
+INSTALLER_MARKER = b"\n#=== installer ===\n"
 #: cloud-init runs scripts in the order of their names, and this one must precede kops' own.
 _PART_NAME = "00-node-agents.sh"
 _KOPS_PART_NAME = "nodeup.sh"
@@ -71,15 +76,21 @@ def parse_scheme(url: str) -> str:
 def render_script(release: PinnedRelease, *, region: str = "") -> str:
     """Return the script that installs a release. `region` is that of the bucket, for an s3:// URL."""
     scheme = parse_scheme(release.url)
-    settings = {"source": _build_download_url(release.url, region), "region": region, **release.digests}
-    lines = [
-        "#!/bin/bash",
-        f"# node-agents release: {release.url}",
-        *(f"{name}={shlex.quote(value)}" for name, value in settings.items() if value),
-        *_select_code("fetch_http" if scheme.startswith("http") else f"fetch_{scheme}"),
-    ]
-    lines.insert(2, _format_checksum(lines))
-    return "".join(f"{line}\n" for line in lines)
+    fetch = "fetch_http" if scheme.startswith("http") else f"fetch_{scheme}"
+    return _prepend_settings(_select_code(read_data_file("node-agents.sh"), fetch), release, region)
+
+
+def render_short_script(release: PinnedRelease) -> str:
+    """Return the short script, for a release on a web server whose executables contain `render_installer`'s result."""
+    return _prepend_settings(_select_code(read_data_file("node-agents-short.sh"), "fetch_http"), release, "")
+
+
+def render_installer(template: str) -> str:
+    """Return the code that an executable contains, given the text of node-agents.sh.
+
+    It does not check its own checksum, because the executable's digest covers it.
+    """
+    return "".join(f"{line}\n" for line in _select_code(template, "fetch_http") if "checksum" not in line)
 
 
 def build_user_data_item(script: str) -> SpecItem:
@@ -112,6 +123,18 @@ def find_parts(spec: Section) -> tuple[FoundPart, ...]:
     )
 
 
+def _prepend_settings(code: Iterable[str], release: PinnedRelease, region: str) -> str:
+    settings = {"source": _build_download_url(release.url, region), "region": region, **release.digests}
+    lines = [
+        "#!/bin/bash",
+        f"# node-agents release: {release.url}",
+        *(f"{name}={shlex.quote(value)}" for name, value in settings.items() if value),
+        *code,
+    ]
+    lines.insert(2, _format_checksum(lines))
+    return "".join(f"{line}\n" for line in lines)
+
+
 def _format_checksum(lines: Iterable[str]) -> str:
     """Return the line with which the script, and preflight, detect that it was changed or pasted incompletely."""
     text = "".join(line for line in lines if not line.startswith("checksum="))
@@ -134,9 +157,9 @@ def _build_download_url(url: str, region: str) -> str:
             return url
 
 
-def _select_code(fetch: str) -> Iterator[str]:
+def _select_code(template: str, fetch: str) -> Iterator[str]:
     """Yield the script's lines without comments, and without the paragraphs that name only other fetch functions."""
-    for paragraph in read_data_file("node-agents.sh").split("\n\n"):
+    for paragraph in template.split("\n\n"):
         if fetch in (re.findall(r"\bfetch_\w+", paragraph) or [fetch]):
             lines = paragraph.replace(fetch, "fetch").splitlines()
             yield from (line for line in lines if not line.startswith("#"))

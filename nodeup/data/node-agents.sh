@@ -3,7 +3,9 @@
 #
 # nodeup/cluster/_spec_part.py turns this file into the script that an operator pastes into an instance group. It puts
 # the release's URL and digests first, and removes the comments and the unused fetch_ functions, because AWS limits user
-# data to 16 KiB. The script must work without the agents, with systemd 219, and contain no double braces, which
+# data to 16 KiB. The executable contains a copy for node-agents-short.sh.
+#
+# The script must work without the agents, with systemd 219, and contain no double braces, which
 # `kops toolbox template` would expand.
 # shellcheck disable=SC2154
 
@@ -66,7 +68,8 @@ give_up() {
 }
 
 # kops' script installs and starts the unit afterwards. The markers may come from the machine that an image was taken
-# from. systemd before 244 rejects Restart= in a oneshot unit.
+# from. systemd before 244 rejects Restart= in a oneshot unit. If needrestart restarted the unit, it would hold dpkg's
+# lock until nodeup ends, while nodeup waits for that lock.
 set_up() {
   mkdir -p ${self%/*}
   [ "$script" = $self ] || cp "$script" $self
@@ -77,6 +80,7 @@ set_up() {
   printf '%s\n' '[Unit]' {Wants,After}=network-online.target '[Service]' "ExecStartPre=-/bin/bash $self prepare" \
     KillMode=mixed OOMScoreAdjust=-900 "Restart=${restart:-no}" RestartSec=5 'RestartPreventExitStatus=3 4' >${self%sh}conf
   sync ${self%sh}*
+  [ ! -d /etc/needrestart/conf.d ] || echo '$nrconf{override_rc}{"^kops-configuration"} = 0;' >/etc/needrestart/conf.d/node-agents-boot.conf
 }
 
 # Container-Optimized OS runs user data at every boot, and kops' script then puts upstream's nodeup back. So the
@@ -101,8 +105,17 @@ restore_upstream() {
   ln -f nodeup.upstream nodeup
 }
 
+# Up to kops 1.34, upstream's installer waits for the unit, and enables it only after a success. If the unit fails or is
+# stopped after five minutes, the installer writes it again with the path of its own file, which has been replaced.
+repair_unit() {
+  [ -e .started ] || systemctl -q --no-reload enable $unit
+  file=$(show $unit FragmentPath)
+  grep -qs 'nodeup (deleted)' "$file" && sed -i 's/nodeup (deleted)/nodeup/' "$file" && systemctl daemon-reload
+}
+
 # This runs before every start of nodeup's unit, so it also completes a handover that a power failure has interrupted.
 prepare() {
+  repair_unit
   [ -e nodeup.upstream ] || ln nodeup nodeup.upstream
   [ ! -e .handed-over ] || is_upstream || is_in_use || restore_upstream
   while [ ! -e .handed-over ] && is_upstream && ! install_agents; do
@@ -114,19 +127,20 @@ prepare() {
 # Fail if nodeup crashes three times, or if its time runs out. nodeup sets the remaining time whenever it makes progress
 # or waits for something that upstream would wait for too (nodeup/status/_grace.py). No time passes while the kubelet's
 # start waits for a hook. In a warm pool, nodeup ends without starting the kubelet. It vetoes a handover if upstream
-# would destroy data.
+# would destroy data. An installer that waits restarts the unit itself, which resets NRestarts.
 supervise() {
-  left=180 why='nodeup did not start the kubelet in time'
+  left=180 crashes=0 why='nodeup did not start the kubelet in time'
   while sleep 5; do
     last=$pid pid=$(show kubelet MainPID)
-    is_in_use || [[ $pid != 0 && $pid = "$last" ]] && touch .started && return
+    is_in_use || [[ $pid = [1-9]* && $pid = "$last" ]] && touch .started && return
     [ -e $grace.veto ] && return
     if [ "$(show kubelet ActiveState)" = inactive ]; then
       [[ $(show kubelet Job) = [1-9]* ]] && continue
       [ "$(show $unit ActiveState)" = inactive ] && return
     fi
     [ -e $grace ] && left=$(<$grace) && rm $grace
-    [[ $(show $unit NRestarts) -ge 3 ]] && why='nodeup failed repeatedly' && return 1
+    [ "$(show $unit SubState)" = auto-restart ] && ((crashes += 1))
+    [[ $(show $unit NRestarts) -ge 3 || $crashes -gt 3 ]] && why='nodeup failed repeatedly' && return 1
     ((left -= 5, left > 0)) || return 1
   done
 }
@@ -143,14 +157,15 @@ annotate() (
       -H Content-Type:application/merge-patch+json "$(kubeconfig server)/api/v1/nodes/${node,,}"
 )
 
-# After a handover, report the reason on the Node as soon as it exists.
+# An installer that waits may have started the unit again meanwhile. After a handover, report the reason on the Node as
+# soon as it exists.
 watch() {
   if [ ! -e .handed-over ] && ! supervise; then
     systemctl stop $unit
     journalctl -q -u $unit -n 10 -o cat | cut -c -300 | timeout 5 tee /dev/console >/dev/null
     is_in_use || [ -e $grace.veto ] || give_up "$why"
     systemctl reset-failed $unit
-    systemctl start --no-block $unit
+    systemctl restart --no-block $unit
   fi
   until [ ! -e .handed-over ] || annotate; do sleep 10; done
 }

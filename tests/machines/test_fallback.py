@@ -1,47 +1,35 @@
 """Boot workers whose instance group installs these agents, with upstream's nodeup as the fallback.
 
-The tests with the marker `upstream` need upstream's nodeup in KOPS_PROGRAMS. The test for CI uses a stand-in.
+The tests with the marker `upstream` need upstream's nodeup in KOPS_PROGRAMS. The tests for CI use stand-ins.
 """
 
 from __future__ import annotations
 
-import base64
-import hashlib
-import lzma
 import sys
 import time
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-import yaml
 
-from nodeup.cluster._spec_part import PinnedRelease, build_file_assets, build_user_data_item, render_script
+from nodeup.cluster._spec_part import (
+    build_file_assets,
+    render_script,
+    render_short_script,
+)
 from tests.kubernetes.programs import kops_programs
 from tests.machines.harness.bed import Bed
 from tests.machines.harness.network import GATEWAY
-from tests.machines.harness.shell import eventually, host
-from tests.machines.harness.worker_site import CONTROLLER, GROUP, WEB_PORT, WorkerSite
+from tests.machines.harness.shell import host
+from tests.machines.harness.worker_site import CONTROLLER, WEB_PORT
+from tests.machines.switched_worker import BIN, BLOCKING_STAND_IN, STAND_IN, Worker, build_fake_release
 
 pytestmark = [pytest.mark.machine, pytest.mark.timeout(900)]
 
-BIN = "/opt/kops/bin"
 #: Longer than the time that nodeup gets without progress.
 PAST_GRACE_SECONDS = 220
-#: The unit is that of kops' nodeup/pkg/bootstrap/install.go. Run as that unit, the stand-in only leaves a trace.
-STAND_IN = rb"""#!/bin/sh
-[ "$1" = --install-systemd-unit ] || exec touch /run/upstream-ran
-mkdir -p /etc/sysconfig && touch /etc/sysconfig/kops-configuration
-printf '%s\n' '[Service]' EnvironmentFile=/etc/sysconfig/kops-configuration EnvironmentFile=/etc/environment \
-  "ExecStart=$PWD/nodeup $2 $3" Type=oneshot '[Install]' WantedBy=multi-user.target \
-  > /lib/systemd/system/kops-configuration.service
-systemctl daemon-reload && systemctl restart --no-block kops-configuration && systemctl enable kops-configuration
-"""
-USER_PART = {
-    "name": "mine.txt",
-    "type": "text/cloud-config",
-    "content": "#cloud-config\nwrite_files: [{path: /etc/written, content: mine}]\nruncmd: [touch /etc/ran]\n",
-}
+#: Container-Optimized OS runs the user data at every boot.
+RUN_USER_DATA_AGAIN = "cd /var/lib/cloud/instance/scripts && ./00-node-agents.sh && ./nodeup.sh"
 
 
 def with_upstream(test):
@@ -49,91 +37,7 @@ def with_upstream(test):
     return pytest.mark.upstream(skip(test))
 
 
-class Worker:
-    """A worker whose user data downloads upstream's nodeup, and the web server with a release of these agents."""
-
-    def __init__(self, bed: Bed, upstream: bytes) -> None:
-        directory = bed.directory / "upstream"
-        directory.mkdir()
-        self._upstream_digest = hashlib.sha256(upstream).hexdigest()
-        (directory / "nodeup.xz").write_bytes(lzma.compress(upstream, preset=0))
-        (directory / "nodeup.sha256").write_text(self._upstream_digest)
-        self.bed = bed
-        self.site = WorkerSite(bed, directory)
-        self.machine = bed.machine("worker-a", 21)
-        self.site.controller.enroll(self.machine)
-        self.release = bed.directory / "web/release/linux/amd64/nodeup"
-
-    def publish(self, content: bytes, url: str = f"http://{GATEWAY}:{WEB_PORT}/release") -> str:
-        """Publish a release, and return the script that installs it."""
-        self.release.parent.mkdir(parents=True)
-        self.release.write_bytes(content)
-        return render_script(PinnedRelease(url=url, digests={"amd64": hashlib.sha256(content).hexdigest()}))
-
-    def configure(self, **fields: object) -> None:
-        """Change the group's configuration, and its hash in the user data."""
-        config = self.site.node_config()
-        config.write_text(yaml.safe_dump(yaml.safe_load(config.read_text()) | fields))
-        digest = base64.b64encode(hashlib.sha256(config.read_bytes()).digest()).decode()
-        boot = self.bed.directory / f"boot/{GROUP}/kube_env.yaml"
-        boot.write_text(yaml.safe_dump(yaml.safe_load(boot.read_text()) | {"NodeupConfigHash": digest}))
-
-    def boot(self, script: str = "", *, before: str = "", errors: int = 0, volumes=None) -> None:
-        """Boot with the MIME archive of kops' AWSMultipartMIME. `before` runs at the start of kops' own script."""
-        shebang, rest = self.site.user_data().split("\n", 1)
-        parts: list[Mapping[str, str]] = [
-            {"name": "nodeup.sh", "type": "text/x-shellscript", "content": f"{shebang}\n{before}\n{rest}"},
-            USER_PART,
-            *([build_user_data_item(script)] if script else []),
-        ]
-        body = "".join(
-            f'--MIMEBOUNDARY\r\nContent-Disposition: attachment; filename="{part["name"]}"\r\n'
-            f"Content-Transfer-Encoding: 7bit\r\nContent-Type: {part['type']}\r\nMime-Version: 1.0\r\n\r\n"
-            f"{part['content']}\r\n"
-            for part in parts
-        )
-        header = 'Content-Type: multipart/mixed; boundary="MIMEBOUNDARY"\r\nMIME-Version: 1.0\r\n\r\n'
-        self.machine.boot(user_data=f"{header}{body}--MIMEBOUNDARY--\r\n", hosts={CONTROLLER: GATEWAY}, volumes=volumes)
-        assert len(self.machine.wait_for_boot(300)["errors"]) == errors, self.machine.read(
-            "/var/log/cloud-init-output.log"
-        )
-
-    def wait_for(self, condition: str, within: float = 300) -> None:
-        try:
-            eventually(lambda: self.holds(condition), within=within, what=condition, every=1)
-        except Exception:
-            print(
-                self.machine.run(
-                    "journalctl -b -u kops-configuration -u 'node-agents*' | cut -c -240 | tail -n 80"
-                ).stdout
-            )
-            raise
-
-    def holds(self, condition: str) -> bool:
-        return self.machine.run(condition, check=False).returncode == 0
-
-    def runs_upstream(self) -> bool:
-        return self.machine.run(f"sha256sum {BIN}/nodeup").stdout.split()[0] == self._upstream_digest
-
-    def assert_joins(self, *, with_agents: bool, within: float = 300) -> None:
-        self.wait_for(
-            "systemctl is-active kubelet && systemctl is-active containerd && "
-            "systemctl show kops-configuration -p ActiveState | grep =inactive",
-            within,
-        )
-        assert self.runs_upstream() != with_agents
-        assert self.holds("systemctl is-active protokube") == with_agents
-        assert self.holds("systemctl is-enabled protokube") == with_agents
-
-    def assert_handed_over(self, reason: str, within: float = 300) -> None:
-        self.wait_for(f"test {BIN}/nodeup -ef {BIN}/nodeup.upstream -a -e {BIN}/.handed-over", within)
-        self.assert_joins(with_agents=False)
-        assert f"node-agents: {reason}" in self.machine.console()
-
-    def reboot(self) -> None:
-        self.machine.reboot()
-        self.machine.wait_for_boot(300)
-        self.wait_for("journalctl -b -u kops-configuration | grep Finished")
+in_both_forms = pytest.mark.parametrize("render", [render_script, render_short_script])
 
 
 @pytest.fixture
@@ -164,10 +68,26 @@ def test_nodeup_that_fails_when_the_machine_leaves_its_warm_pool_is_replaced() -
         assert worker.holds("grep mine /etc/written && test -e /etc/ran")
 
 
+def test_crashing_nodeup_is_replaced_although_the_installer_keeps_restarting_it() -> None:
+    with Bed("fallback") as bed:
+        worker = Worker(bed, BLOCKING_STAND_IN)
+        # Every start of nodeup counts as progress. An early reboot must find the unit enabled.
+        code = "echo 180 > /run/nodeup-grace-seconds; systemctl is-enabled kops-configuration > /run/state; exit 1"
+
+        worker.boot(worker.publish(build_fake_release(code), render=render_short_script))
+
+        assert worker.holds("test -e /run/upstream-ran")
+        assert "node-agents: nodeup failed repeatedly" in worker.machine.console()
+        assert worker.holds("grep -x enabled /run/state")
+
+
 @with_upstream
-def test_agents_come_through_the_proxy_and_stay_for_the_life_of_the_machine(worker: Worker, ours: bytes) -> None:
+@in_both_forms
+def test_agents_come_through_the_proxy_and_stay_for_the_life_of_the_machine(
+    worker: Worker, ours: bytes, render
+) -> None:
     # Only the proxy resolves this name. It responds from the web server's directory.
-    script = worker.publish(ours, "http://release.invalid/release")
+    script = worker.publish(ours, "http://release.invalid/release", render=render)
     proxy = (
         "import http.server as h, os, sys, urllib.parse as u\n"
         "class Proxy(h.SimpleHTTPRequestHandler):\n"
@@ -183,10 +103,10 @@ def test_agents_come_through_the_proxy_and_stay_for_the_life_of_the_machine(work
     worker.reboot()
     worker.assert_joins(with_agents=True)
 
-    # Container-Optimized OS runs the user data at every boot. The release that a rollout has approved must return.
+    # The release that a rollout has approved must return.
     approved = "/var/lib/node-agents/nodeup/agents/nodeup"
     worker.machine.run(f"mkdir -p $(dirname {approved}) && sed '2s/$/ Newer./' {BIN}/nodeup > {approved}")
-    worker.machine.run("cd /var/lib/cloud/instance/scripts && ./00-node-agents.sh && ./nodeup.sh", timeout=120)
+    worker.machine.run(RUN_USER_DATA_AGAIN, timeout=120)
     worker.assert_joins(with_agents=True)
     assert worker.holds(f"cmp {approved} {BIN}/nodeup")
 
@@ -200,16 +120,23 @@ def test_agents_come_through_the_proxy_and_stay_for_the_life_of_the_machine(work
 
 
 @with_upstream
+@in_both_forms
 @pytest.mark.parametrize("fault", ["server is down", "wrong digest"])
-def test_worker_without_the_release_joins_with_upstream_and_keeps_it(worker: Worker, ours: bytes, fault: str) -> None:
-    script = worker.publish(ours, f"http://{GATEWAY}:{WEB_PORT + (fault == 'server is down')}/release")
+def test_worker_without_the_release_joins_with_upstream_and_keeps_it(
+    worker: Worker, ours: bytes, fault: str, render
+) -> None:
+    script = worker.publish(ours, f"http://{GATEWAY}:{WEB_PORT + (fault == 'server is down')}/release", render=render)
     worker.release.write_text("#!/bin/sh\ntouch /run/tampered\n")
     worker.boot(script)
-    worker.assert_handed_over("the release could not be downloaded")
+    worker.wait_for(f"test -e {BIN}/.handed-over")
+    worker.assert_joins(with_agents=False)
+    assert "node-agents: the release could not be downloaded" in worker.machine.console()
     assert not worker.holds(f"test -e /run/tampered -o -e {BIN}/nodeup.pinned")
 
     worker.release.write_bytes(ours)
     worker.reboot()
+    worker.assert_joins(with_agents=False)
+    worker.machine.run(RUN_USER_DATA_AGAIN, timeout=120)
     worker.assert_joins(with_agents=False)
 
 

@@ -118,7 +118,7 @@ class GroupChecker:
         if (release := self.offered.pinned if self.offered else installed) and way in {Way.USER_DATA, Way.FILE_ASSETS}:
             findings += check_bucket_access(self.cluster, group, release)
         if self.offered and way is Way.USER_DATA:
-            findings += check_size(self.cluster, group, self.offered.script)
+            findings += check_size(self.cluster, group, self.offered.user_data_script)
         return replace(result, findings=tuple(findings))
 
     def _plan(self, result: GroupResult, image: str) -> GroupResult:

@@ -11,12 +11,14 @@ from agents.errors import AgentError, SpecError
 from agents.pki.signatures import PublicKey
 from agents.stores.bucket_features import _read_s3_region
 from nodeup.assets.transport import DownloadTransport
-from nodeup.cluster._spec_part import PinnedRelease, parse_scheme, render_script
+from nodeup.cluster._spec_part import INSTALLER_MARKER, PinnedRelease, parse_scheme, render_script, render_short_script
 from nodeup.cluster.preflight.report import Finding, Severity
 from nodeup.cluster.rollout.client.agents_release import resolve_agents_release
 from nodeup.cluster.rollout.node._agents_download import _HEADER
 
 _PUBLISH_AGAIN = "publish the whole directory that `make release` wrote"
+#: More than the shell code at the start of an executable.
+_STUB_BYTES = 64 << 10
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -27,6 +29,13 @@ class OfferedRelease:
     #: The script that installs it.
     script: str
     findings: tuple[Finding, ...]
+    #: The short form of the script, or "" if it cannot install this release.
+    short_script: str = ""
+
+    @property
+    def user_data_script(self) -> str:
+        """The script for `additionalUserData`."""
+        return self.short_script or self.script
 
 
 def inspect_release(url: str, environment: Mapping[str, str], *, key: PublicKey | None) -> OfferedRelease:
@@ -40,31 +49,46 @@ def inspect_release(url: str, environment: Mapping[str, str], *, key: PublicKey 
     release = resolve_agents_release(url, environment, key=key)
     pinned = PinnedRelease(url=url, digests=release.digests)
     transport = DownloadTransport(environment)
-    findings = [
-        Finding(severity=Severity.BLOCKER, check="agents-release", message=defect, fix=_PUBLISH_AGAIN)
+    executables = [
+        _inspect_executable(transport, executable, release.digests[architecture])
         for architecture, executable in release.urls.items()
-        if (defect := _find_defect(transport, executable, release.digests[architecture]))
     ]
+    findings = [
+        Finding(severity=Severity.BLOCKER, check="agents-release", message=executable.defect, fix=_PUBLISH_AGAIN)
+        for executable in executables
+        if executable.defect
+    ]
+    can_be_short = scheme == "https" and all(executable.has_installer for executable in executables)
     return OfferedRelease(
         pinned=pinned,
         script=render_script(pinned, region=_read_s3_region(url, environment) if scheme == "s3" else ""),
+        short_script=render_short_script(pinned) if can_be_short else "",
         findings=(*findings, *_check_architectures(pinned)),
     )
 
 
-def _find_defect(transport: DownloadTransport, url: str, expected: str) -> str:
+@dataclass(frozen=True, slots=True, kw_only=True)
+class _Executable:
+    #: The reason why machines would reject the file, or "".
+    defect: str = ""
+    has_installer: bool = False
+
+
+def _inspect_executable(transport: DownloadTransport, url: str, expected: str) -> _Executable:
     digest = hashlib.sha256()
     start = b""
     try:
         with closing(transport.open(url)) as stream:
             for piece in stream.pieces:
-                start = (start + piece[: len(_HEADER)])[: len(_HEADER)]
+                start += piece[: _STUB_BYTES - len(start)]
                 digest.update(piece)
     except AgentError as error:
-        return f"cannot download the agents: {error}"
+        return _Executable(defect=f"cannot download the agents: {error}")
     if digest.hexdigest() != expected:
-        return f"{url} does not match {url}.sha256"
-    return "" if start == _HEADER else f"{url} is not the executable of these agents"
+        return _Executable(defect=f"{url} does not match {url}.sha256")
+    if not start.startswith(_HEADER):
+        return _Executable(defect=f"{url} is not the executable of these agents")
+    return _Executable(has_installer=INSTALLER_MARKER in start)
 
 
 def _check_architectures(release: PinnedRelease) -> Iterator[Finding]:

@@ -171,11 +171,10 @@ class Preflight:
         if self.release is None or report.verdict is Verdict.BLOCKED:
             return report
         ways = {group.install for group in report.groups}
-        script = self.release.script
         return replace(
             report,
-            part=build_user_data_item(script) if Way.USER_DATA.value in ways else None,
-            file_assets=build_file_assets(script) if Way.FILE_ASSETS.value in ways else (),
+            part=build_user_data_item(self.release.user_data_script) if Way.USER_DATA.value in ways else None,
+            file_assets=build_file_assets(self.release.script) if Way.FILE_ASSETS.value in ways else (),
         )
 
     def _check_groups(

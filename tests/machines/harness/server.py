@@ -54,11 +54,10 @@ class Server(Machine):
             self._link(f"/etc/systemd/system/{unit}", f"/usr/lib/systemd/system/{unit}")
         installed = (self._tree / "var/lib/dpkg/status").read_text()
         self.put("/var/lib/dpkg/status", f"{installed}{_CONTROL}Status: install ok installed\nVersion: 0\n\n")
-        self.offer_update(1)
+        self._write_repository()
 
-    def offer_update(self, version: int) -> None:
-        """Put a version of `LIBRARY_UPDATE` into the machine's repository."""
-        control = f"{_CONTROL}Version: {version}\n"
+    def _write_repository(self) -> None:
+        control = f"{_CONTROL}Version: 1\n"
         archive = _build_package(control)
         digest = hashlib.sha256(archive).hexdigest()
         self.put(f"{_REPOSITORY}/update.deb", archive)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import hashlib
 import subprocess
 from collections.abc import Iterator
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -21,13 +22,16 @@ from nodeup.cluster.rollout.client._installed_agents import describe_stale_parts
 from nodeup.cluster.rollout.objects.nodes import ClusterNode, parse_node
 from nodeup.cluster.rollout.objects.task import AgentsRelease
 from nodeup.spec.section import Section
+from tests.fakes.aws_login import create_tls_context
 from tests.nodeup.cluster.preflight.stores import NOW, edit, write_cluster
 from tests.support.http import FakeResponse, http_server
 from tests.support.transcripts import check_transcript, elide
 
 pytestmark = pytest.mark.extended
 
-EXECUTABLE = b"#!/bin/sh\n# nodeup, protokube, etcd-manager and etcd-manager-ctl in one file\n"
+#: The start of an executable up to 0.6.0.
+WITHOUT_INSTALLER = b"#!/bin/sh\n# nodeup, protokube, etcd-manager and etcd-manager-ctl in one file\n"
+EXECUTABLE = WITHOUT_INSTALLER + b"#=== installer ===\n"
 DIGEST = hashlib.sha256(EXECUTABLE).hexdigest()
 RELEASE = PinnedRelease(url="https://assets.example.com/0.6.0", digests={"amd64": DIGEST, "arm64": "b" * 64})
 ITEM = build_user_data_item(render_script(RELEASE))
@@ -40,8 +44,10 @@ def cluster(tmp_path: Path) -> Path:
 
 
 @pytest.fixture
-def published() -> Iterator[tuple[str, dict[str, bytes]]]:
-    """Yield the URL of a release, and its files by path."""
+def published(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[tuple[str, dict[str, bytes]]]:
+    """Yield the https:// URL of a release, and its files by path."""
+    tls = create_tls_context(tmp_path)
+    monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "ca.pem"))
     files = {}
     for architecture in ("amd64", "arm64"):
         files[f"/linux/{architecture}/nodeup"] = EXECUTABLE
@@ -50,7 +56,7 @@ def published() -> Iterator[tuple[str, dict[str, bytes]]]:
     def answer(request):
         return FakeResponse(status=200 if request.path in files else 404, body=files.get(request.path, b""))
 
-    with http_server(answer) as server:
+    with http_server(answer, tls=tls) as server:
         yield server.url, files
 
 
@@ -93,7 +99,7 @@ def test_script_is_small_and_keeps_the_url_as_text(url: str, source: str) -> Non
     )
 
     assert shown.stdout.splitlines() == ["function", source]
-    assert len(script) < 6.5 * 1024
+    assert len(script) < 7 * 1024
     assert script.isascii()
     assert "{{" not in script
     (part,) = find_parts(Section("spec", {"additionalUserData": [build_user_data_item(script)]}))
@@ -132,7 +138,9 @@ def test_printed_items_can_be_pasted_into_a_spec(published, cluster: Path) -> No
 
     pasted = yaml.safe_load("spec:\n  role: Node" + text[text.index("\n  additionalUserData:") :] + "\n")["spec"]
 
-    assert pasted["additionalUserData"] == [build_user_data_item(release.script)]
+    assert pasted["additionalUserData"] == [build_user_data_item(release.short_script)]
+    assert len(release.short_script.splitlines()) < 15
+    assert "{{" not in release.short_script
     edit(cluster / "instancegroup" / WORKERS, "spec", **pasted)
     report = check(cluster)
     assert report.verdict is Verdict.READY
@@ -145,11 +153,20 @@ def test_printed_items_can_be_pasted_into_a_spec(published, cluster: Path) -> No
     )
 
 
+def test_item_is_long_if_any_executable_lacks_the_installer(published, cluster: Path) -> None:
+    url, files = published
+    files["/linux/arm64/nodeup"] = WITHOUT_INSTALLER
+    files["/linux/arm64/nodeup.sha256"] = hashlib.sha256(WITHOUT_INSTALLER).hexdigest().encode()
+    release = inspect_release(url, {}, key=None)
+
+    assert check(cluster, release=release).part == build_user_data_item(render_script(release.pinned))
+
+
 def test_karpenter_group_gets_file_assets_because_kops_omits_its_user_data(cluster: Path) -> None:
     group = cluster / "instancegroup" / WORKERS
     edit(group, "spec", manager="Karpenter", additionalUserData=[dict(ITEM)])
 
-    report = check(cluster, release=offer())
+    report = check(cluster, release=replace(offer(), short_script="only for user data"))
 
     assert [item.install for item in report.groups] == ["additionalUserData", "fileAssets"]
     assert "this group needs fileAssets" in list_messages(report, "agents-part")[0]

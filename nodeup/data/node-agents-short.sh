@@ -1,0 +1,22 @@
+#!/bin/bash
+# Download the pinned release, check its digest, and pass control to the copy of node-agents.sh that is inside it.
+#
+# nodeup/cluster/_spec_part.py turns this file into the short form of the pasted script. The rules of node-agents.sh
+# apply here too. Items stay in specs for years, but each runs only the release that has printed it.
+# shellcheck disable=SC2154
+
+self=/etc/systemd/system/kops-configuration.service.d/node-agents.sh id=/var/lib/cloud/data/instance-id arch=$(uname -m | sed 's/x86_/amd/; s/aarch/arm/')
+
+# cloud-init runs this script before kops' own, which sets the proxy. So the download waits for the start of the unit.
+# needrestart must not restart that unit, because it would hold dpkg's lock until nodeup ends.
+[ "$1" ] || { install -D "$0" $self && printf '[Service]\nExecStartPre=-/bin/bash %s prepare\n' $self >"${self%sh}conf" && sync "${self%sh}"* || exit
+  [ ! -d /etc/needrestart/conf.d ] || echo '$nrconf{override_rc}{"^kops-configuration"} = 0;' >/etc/needrestart/conf.d/node-agents-boot.conf; exit; }
+
+# The markers are those of node-agents.sh. If the download fails, kops' script has already installed upstream's nodeup.
+cd /var/lib/toolbox/kops/bin 2>/dev/null || cd /opt/kops/bin || exit; grep -qsxFf $id .instance || { rm -f .started .handed-over; cp $id .instance; }
+until [ -e .handed-over ] && exit; sha256sum -c <<<"${!arch}  nodeup.pinned" 2>/dev/null; do
+  ((try < 3)) || [ -e .started ] || { rm -f nodeup.pinned; echo 'node-agents: the release could not be downloaded, or has the wrong SHA-256' | timeout 5 tee .handed-over /dev/console; sync; exit; }
+  sleep $((try++ % 3 * 10)); curl -gfsSL --connect-timeout 10 --speed-time 20 --max-time 120 -o nodeup.pinned "$source/linux/$arch/nodeup"; done
+
+# From here on, the machine is in the same state as with the long form.
+{ grep -E '^(source|a..64)=' $self && sed '1,/^#=== installer/d; /^#=== archive/Q' nodeup.pinned; } >$self.new && mv $self.new $self && bash $self && systemctl daemon-reload && exec bash $self prepare
