@@ -15,8 +15,9 @@ grace=/run/nodeup-grace-seconds
 bin=/opt/kops/bin
 [ -d /var/lib/toolbox ] && bin=/var/lib/toolbox/kops/bin
 
-# curl uses the cluster's proxy, which kops has put into the unit's environment.
-get() { curl -gfsSL --connect-timeout 10 --speed-time 20 --max-time 120 -o nodeup.pinned "$@"; }
+# curl uses the cluster's proxy, which kops has put into the unit's environment. A steady download may go on if it
+# will end within the 15 minutes that kops waits for a node.
+get() { curl -gfsSL --connect-timeout 10 --speed-limit 50000 --speed-time 20 --max-time 900 -o nodeup.pinned "$@"; }
 
 fetch_http() { get "$source/$1"; }
 
