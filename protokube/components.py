@@ -41,6 +41,10 @@ def build_components(
         from protokube._grace_period.component import GracePeriodComponent
 
         components.append(GracePeriodComponent(config.node_name, host, clock))
+    if config.certificates is not None and config.role == "ControlPlane":
+        from protokube._daemon_set_access import DaemonSetAccessComponent
+
+        components.append(DaemonSetAccessComponent(host))
     if config.node_name and (config.certificates is not None or config.rollout.enabled or config.health.enabled):
         components.extend(_build_node_components(config, host, clock, environment))
     return tuple(components)

@@ -89,6 +89,7 @@ class AttemptLoop:
             on_complete=self._publish_applied_config,
             tolerated=self._list_tolerated_steps(),
             postpones=self._request.is_unattended,
+            is_boot=self._request.is_unattended,
         )
         result = _apply_once(attempt)
         self._unfinished = [outcome.id for outcome in list_unfinished(result)]

@@ -27,6 +27,8 @@ def run(arguments: argparse.Namespace) -> ExitCode:
         return _apply_when_in_service()
     if vars(arguments).get("pending"):
         return _retry_pending_steps(build_session_options(arguments))
+    if vars(arguments).get("pull_images"):
+        return _pull_images()
     with _prepare_keys_at_first_boot():
         return _apply_node(_parse_request(arguments))
 
@@ -111,6 +113,8 @@ def configure(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--when-in-service", action="store_true", help=argparse.SUPPRESS)
     # The timer that retries pending steps passes this option.
     parser.add_argument("--pending", action="store_true", help=argparse.SUPPRESS)
+    # nodeup-pull-images.service passes this option.
+    parser.add_argument("--pull-images", action="store_true", help=argparse.SUPPRESS)
 
 
 def _parse_request(arguments: argparse.Namespace) -> ApplyRequest:
@@ -146,6 +150,15 @@ def _retry_pending_steps(options: SessionOptions) -> ExitCode:
     from nodeup.session.options import open_host
 
     retry_pending_steps(open_host(options), SystemClock(), options, stop_on_signals())
+    return ExitCode.OK
+
+
+def _pull_images() -> ExitCode:
+    from agents.clock import SystemClock
+    from agents.host.local import LocalHost
+    from nodeup._early_pulls.puller import pull_requested_images
+
+    pull_requested_images(LocalHost(), SystemClock(), os.environ)
     return ExitCode.OK
 
 

@@ -17,9 +17,12 @@ def plan_secrets(context: PlanContext) -> Iterator[AnyResource]:
     yield build_ca_bundle_file(context, CLUSTER_CA, f"{context.srv_directory}/ca.crt", mode=0o600)
     docker = context.spec.secrets.get("dockerconfig")
     if docker is not None:
-        # Upstream writes to the relative path "root/.docker", which depends on its working directory.
-        path = "/root/.docker/config.json"
-        if context.is_container_os and context.profile is Profile.NATIVE:
-            # /root is read-only there. kubelet also reads config.json from its root directory.
-            path = f"{context.spec.kubelet.text('rootDir') or '/var/lib/kubelet'}/config.json"
-        yield File(path=path, content=SecretLiteral(docker), mode=0o600)
+        yield File(path=_get_docker_config_path(context), content=SecretLiteral(docker), mode=0o600)
+
+
+def _get_docker_config_path(context: PlanContext) -> str:
+    if context.is_container_os and context.profile is Profile.NATIVE:
+        # /root is read-only there. kubelet also reads config.json from its root directory.
+        return f"{context.spec.kubelet.text('rootDir') or '/var/lib/kubelet'}/config.json"
+    # Upstream writes to the relative path "root/.docker", which depends on its working directory.
+    return "/root/.docker/config.json"

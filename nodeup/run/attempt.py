@@ -15,10 +15,12 @@ from agents.clock import Clock, SystemClock
 from agents.errors import AgentError
 from agents.host.protocol import Host
 from agents.values._counts import count_of
+from nodeup._early_pulls.request import KUBELET_KUBECONFIG
+from nodeup._early_pulls.trigger import PullTrigger
 from nodeup.assets.download import DISK_FULL
 from nodeup.assets.prune import collect_used_cache_names, free_cache_space, prune_cache
 from nodeup.bootstrap.state import compute_config_hash, save_config_copy, try_read_config_copy
-from nodeup.engine.converge import ConvergeResult, StepStatus, converge
+from nodeup.engine.converge import ConvergeResult, StepOutcome, StepStatus, converge
 from nodeup.engine.edits import Overwrite, describe_edits, list_planned_states, record_writes
 from nodeup.engine.graph import StepGraph
 from nodeup.engine.hook_edits import keep_files, list_hooks, record_boot_progress, write_files_before_hooks
@@ -69,6 +71,8 @@ class _AttemptRequest:
     tolerated: Collection[str] | None = None
     #: See `converge`.
     postpones: bool = False
+    #: True if this is the run at boot, which pulls a new worker's images early.
+    is_boot: bool = False
 
     @property
     def is_whole_plan(self) -> bool:
@@ -155,16 +159,34 @@ def _change_machine(request: _AttemptRequest, session: NodeSession, graph: StepG
 def _converge_steps(
     request: _AttemptRequest, session: NodeSession, graph: StepGraph, overwrites: Sequence[Overwrite]
 ) -> ConvergeResult:
+    trigger = _prepare_early_pulls(request, session, graph)
+
+    def on_event(step_id: str, outcome: StepOutcome | None) -> None:
+        if trigger is not None:
+            trigger.on_step_event(step_id, outcome)
+        request.progress.on_step_event(step_id, outcome)
+
     return converge(
         graph,
         session.host,
         session.context,
-        on_event=request.progress.on_step_event,
+        on_event=on_event,
         is_stopping=request.stopping.is_set,
         before_change=request.recorder.record_before_change,
         overwrites=overwrites,
         postpones=request.postpones,
     )
+
+
+def _prepare_early_pulls(request: _AttemptRequest, session: NodeSession, graph: StepGraph) -> PullTrigger | None:
+    """Start the unit that pulls images if this is a worker's first boot, and return the trigger of its pulls."""
+    if not (request.is_boot and request.is_whole_plan) or session.early_pulls is None:
+        return None
+    if session.host.stat(KUBELET_KUBECONFIG) is not None:
+        return None
+    trigger = PullTrigger(session.host, session.early_pulls, graph)
+    trigger.start_unit(request.options.environment)
+    return trigger
 
 
 def _repair_other_packages(session: NodeSession, result: ConvergeResult, stopping: threading.Event) -> None:

@@ -9,6 +9,7 @@ from dataclasses import replace
 from agents.clock import Clock, SystemClock
 from agents.host.protocol import Host
 from agents.service.status import WaitingEntry
+from nodeup._early_pulls.rules import build_request
 from nodeup.approval import load_chosen_config
 from nodeup.assets.architecture_check import make_architecture_check
 from nodeup.assets.cache import AssetCache
@@ -149,6 +150,7 @@ def open_session(
         kernel_modules=tuple(list_required_modules(plan_context)) if options.root is None else (),
         config=loaded.config,
         approval=loaded.approval,
+        early_pulls=build_request(plan_context) if seeded is None else None,
     )
 
 

@@ -6,6 +6,7 @@ from dataclasses import dataclass
 
 from agents.clock import Clock
 from agents.host.protocol import Host
+from nodeup._early_pulls.request import PullRequest
 from nodeup.bootstrap.approved import Approval
 from nodeup.bootstrap.messages import NodeConfig
 from nodeup.engine.graph import StepGraph
@@ -44,3 +45,5 @@ class NodeSession:
     config: NodeConfig = _NO_CONFIG
     #: The approval of `config`, or None if user data selected it or it is a candidate.
     approval: Approval | None = None
+    #: The images that a first boot pulls beside the plan, or None if this node pulls none.
+    early_pulls: PullRequest | None = None

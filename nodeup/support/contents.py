@@ -24,6 +24,7 @@ from nodeup.resources.ctr import build_ctr_command
 _UNITS = (
     "kops-configuration",
     "node-agents-fallback",
+    "nodeup-pull-images",
     "kubelet",
     "containerd",
     "protokube",

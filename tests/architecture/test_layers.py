@@ -27,7 +27,7 @@ ORDER = {
     "etcdmanager/operations": "target backup_queries maintenance doctor monitoring recovery backup_admin",
     "nodeup": """
         paths _activity _spare_keys data cri spec render bootstrap resources engine assets facts run_context planners
-        load _takeover approval bundle certificates status session run explain reset support doctor
+        _early_pulls load _takeover approval bundle certificates status session run explain reset support doctor
         install cluster commands manual cli
         """,
     "etcdmanager/stored/backups": """
@@ -40,7 +40,7 @@ ORDER = {
     "protokube": """
         spec certificates instance_lock background component peers
         addons balancer hosts marker renewal fast_recovery watch restores _grace_period rollout health volumes
-        components peer_controller status loop output doctor manual cli
+        _daemon_set_access components peer_controller status loop output doctor manual cli
         """,
 }
 #: The compatibility code is outside the layering.

@@ -28,6 +28,10 @@ class FakeRuntime:
     start_errors: list[str] = field(default_factory=list)
     #: The error with which each of the next requests to stop a container fails.
     stop_errors: list[str] = field(default_factory=list)
+    #: The image, user name and password of each pull.
+    pulls: list[tuple[str, str, str]] = field(default_factory=list)
+    #: The error with which each of the next pulls fails.
+    pull_errors: list[str] = field(default_factory=list)
 
     def add_pod(
         self, sandbox: str, *states: messages.ContainerState, source: str = "file", namespace: str = "kube-system"
@@ -54,6 +58,12 @@ class FakeRuntime:
 
     def list(self, _request: messages.ListContainersRequest, _context: object) -> messages.ListContainersResponse:
         return messages.ListContainersResponse(containers=self.containers.values())
+
+    def pull(self, request: messages.PullImageRequest, context: grpc.ServicerContext) -> messages.PullImageResponse:
+        self.pulls.append((request.image.image, request.auth.username, request.auth.password))
+        if self.pull_errors:
+            context.abort(grpc.StatusCode.UNKNOWN, self.pull_errors.pop(0))
+        return messages.PullImageResponse()
 
     def stop(
         self, request: messages.StopContainerRequest, context: grpc.ServicerContext
@@ -115,10 +125,14 @@ class FakeRuntime:
             "StopPodSandbox": _handler(self.stop_pod, messages.StopPodSandboxRequest.FromString),
             "RemovePodSandbox": _handler(self.remove_pod, messages.RemovePodSandboxRequest.FromString),
         }
+        images = {"PullImage": _handler(self.pull, messages.PullImageRequest.FromString)}
         with ThreadPoolExecutor(max_workers=2) as pool:
             server = grpc.server(pool)
             server.add_generic_rpc_handlers(
-                (grpc.method_handlers_generic_handler("runtime.v1.RuntimeService", handlers),)
+                (
+                    grpc.method_handlers_generic_handler("runtime.v1.RuntimeService", handlers),
+                    grpc.method_handlers_generic_handler("runtime.v1.ImageService", images),
+                )
             )
             server.add_insecure_port(f"unix://{socket}")
             server.start()

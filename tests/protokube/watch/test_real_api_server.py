@@ -17,10 +17,13 @@ from agents.clock import SystemClock
 from agents.codec.versioned_json import dump_versioned_json
 from agents.kube import node_annotations as annotations
 from agents.kube.api import PatchType
+from nodeup._early_pulls.puller import _fetch_plugin_images
+from protokube._daemon_set_access import grant_access
 from protokube.renewal.controller import KUBECONFIG
 from protokube.rollout.annotation import ConfigurationReporter
 from protokube.rollout.units import COORDINATOR_UNIT, TASK_UNIT
 from protokube.watch.node import KUBELET_KUBECONFIG, NODES_PATH, parse_local_node
+from tests.fakes.host import FakeHost
 from tests.protokube.node_machine import FULL_DISK, NodeMachine
 from tests.protokube.watch.running_cluster import Cluster, running_components, wait_until
 from tests.support.etcd_server import running_etcd
@@ -184,3 +187,25 @@ def test_task_starts_after_the_api_server_was_killed_and_the_kubeconfig_replaced
         # The list may have shown the task before the watch began.
         wait_until(lambda: cluster.list_requests("survivor").count("watch nodes") >= 2)
     assert cluster.list_requests("survivor").count("watch nodes") == 2
+
+
+def test_unregistered_kubelet_can_read_only_the_network_plugin_until_an_operator_revokes_that(cluster: Cluster) -> None:
+    host = FakeHost({KUBELET_KUBECONFIG: cluster.issue_kubeconfig("new")})
+    path = "/apis/apps/v1/namespaces/kube-system/daemonsets"
+    labels = {"k8s-app": "cilium"}
+    containers = [{"name": "a", "image": "agent:1"}, {"name": "b", "image": "local:1", "imagePullPolicy": "Never"}]
+    inits = [{"name": "c", "image": "init:1"}, {"name": "d", "image": "agent:1"}]
+    template = {"metadata": {"labels": labels}, "spec": {"initContainers": inits, "containers": containers}}
+    for name in ("cilium", "other"):
+        spec = {"selector": {"matchLabels": labels}, "template": template}
+        cluster.api.create(path, {"metadata": {"name": name}, "spec": spec})
+    assert _fetch_plugin_images(host, "cilium") == ()
+
+    grant_access(cluster.api)
+    wait_until(lambda: _fetch_plugin_images(host, "cilium") == ("init:1", "agent:1"))
+    assert _fetch_plugin_images(host, "other") == ()
+
+    bindings = "/apis/rbac.authorization.k8s.io/v1/namespaces/kube-system/rolebindings"
+    cluster.api.patch(f"{bindings}/node-agents-network-plugin-reader", {"subjects": None})
+    grant_access(cluster.api)
+    wait_until(lambda: _fetch_plugin_images(host, "cilium") == ())

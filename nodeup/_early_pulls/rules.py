@@ -1,0 +1,52 @@
+"""Decide which images a worker pulls early, and which steps must end first. No I/O."""
+
+from __future__ import annotations
+
+from agents.kube._node_daemon_sets import NETWORK_PLUGINS
+from nodeup._early_pulls.request import KUBELET_KUBECONFIG, PullRequest
+from nodeup.engine._needs import Need, find_need
+from nodeup.engine.graph import Step, StepGraph
+from nodeup.planners.components import resolve_image
+from nodeup.planners.context import PlanContext, Profile
+from nodeup.planners.secrets import _get_docker_config_path
+from nodeup.planners.warm_pool import is_in_warm_pool
+from nodeup.resources.asset import Asset
+from nodeup.resources.image import ImageArchive, PulledImage
+from nodeup.resources.unit import Unit
+from nodeup.spec.boot import Role
+
+
+def build_request(context: PlanContext) -> PullRequest | None:
+    """Return the request, or None if this node pulls nothing early.
+
+    On a control-plane node, the pulls would compete with the API server's image. A warm pool has pulls in its plan.
+    """
+    spec = context.spec
+    if context.profile is Profile.KOPS or spec.boot.role is not Role.NODE or is_in_warm_pool(context):
+        return None
+    images = [spec.containerd.text("sandboxImage")]
+    if spec.kube_proxy is not None and context.runs_kube_proxy:
+        images.append(resolve_image(context, spec.kube_proxy))
+    return PullRequest(
+        images=tuple(filter(None, images)),
+        daemon_set=next((name for plugin, name in NETWORK_PLUGINS.items() if spec.networking.has(plugin)), ""),
+        docker_config=_get_docker_config_path(context) if "dockerconfig" in spec.secrets else "",
+        cloud=spec.boot.cloud.value,
+    )
+
+
+def list_awaited_steps(graph: StepGraph) -> set[str]:
+    """Return the ids of the steps that must end before the pulls start.
+
+    A containerd from the machine image has the cluster's mirrors and proxy only after its step. The kubelet's downloads
+    get the whole link. Hooks and archives may provide the images, or change the settings of registries.
+    """
+    before_kubelet = {dependency.on for dependency in graph.dependencies.get("unit:kubelet.service", ())}
+
+    def is_awaited(step: Step) -> bool:
+        if isinstance(step, Unit):
+            return step.is_hook and step.id in before_kubelet
+        return isinstance(step, Asset | ImageArchive | PulledImage) and find_need(step) is not Need.OPTIONAL
+
+    awaited = {step.id for step in graph.steps if is_awaited(step)}
+    return awaited | ({"unit:containerd.service", f"file:{KUBELET_KUBECONFIG}"} & graph.dependencies.keys())
