@@ -48,7 +48,7 @@ class DaemonSetAccessComponent:
     def _try_grant(self) -> bool:
         try:
             with KubeApi(read_kubeconfig_access(self._host, KUBECONFIG), timeout=_REQUEST_TIMEOUT) as api:
-                grant_access(api)
+                _grant_access(api)
         except AgentError as error:
             self._error = str(error)
             return False
@@ -56,7 +56,7 @@ class DaemonSetAccessComponent:
         return True
 
 
-def grant_access(api: KubeApi) -> None:
+def _grant_access(api: KubeApi) -> None:
     """Write the Role, and create its binding. An existing binding is kept, so an operator can remove its subjects."""
     names = sorted(NETWORK_PLUGINS.values())
     rules = [{"apiGroups": ["apps"], "resources": ["daemonsets"], "resourceNames": names, "verbs": ["get"]}]

@@ -7,6 +7,7 @@ kubectl must be in the same directory as kube-apiserver.
 
 from __future__ import annotations
 
+import asyncio
 import time
 from collections.abc import Iterator
 from dataclasses import replace
@@ -17,8 +18,9 @@ from agents.clock import SystemClock
 from agents.codec.versioned_json import dump_versioned_json
 from agents.kube import node_annotations as annotations
 from agents.kube.api import PatchType
+from agents.service.daemon import Daemon
 from nodeup._early_pulls.puller import _fetch_plugin_images
-from protokube._daemon_set_access import grant_access
+from protokube._daemon_set_access import DaemonSetAccessComponent
 from protokube.renewal.controller import KUBECONFIG
 from protokube.rollout.annotation import ConfigurationReporter
 from protokube.rollout.units import COORDINATOR_UNIT, TASK_UNIT
@@ -189,6 +191,11 @@ def test_task_starts_after_the_api_server_was_killed_and_the_kubeconfig_replaced
     assert cluster.list_requests("survivor").count("watch nodes") == 2
 
 
+def run_access_component(cluster: Cluster) -> None:
+    component = DaemonSetAccessComponent(FakeHost({KUBECONFIG: cluster.kubeconfig.read_bytes()}))
+    asyncio.run(asyncio.wait_for(component.run(Daemon("protokube")), 60))
+
+
 def test_unregistered_kubelet_can_read_only_the_network_plugin_until_an_operator_revokes_that(cluster: Cluster) -> None:
     host = FakeHost({KUBELET_KUBECONFIG: cluster.issue_kubeconfig("new")})
     path = "/apis/apps/v1/namespaces/kube-system/daemonsets"
@@ -201,11 +208,11 @@ def test_unregistered_kubelet_can_read_only_the_network_plugin_until_an_operator
         cluster.api.create(path, {"metadata": {"name": name}, "spec": spec})
     assert _fetch_plugin_images(host, "cilium") == ()
 
-    grant_access(cluster.api)
+    run_access_component(cluster)
     wait_until(lambda: _fetch_plugin_images(host, "cilium") == ("init:1", "agent:1"))
     assert _fetch_plugin_images(host, "other") == ()
 
     bindings = "/apis/rbac.authorization.k8s.io/v1/namespaces/kube-system/rolebindings"
     cluster.api.patch(f"{bindings}/node-agents-network-plugin-reader", {"subjects": None})
-    grant_access(cluster.api)
+    run_access_component(cluster)
     wait_until(lambda: _fetch_plugin_images(host, "cilium") == ())
