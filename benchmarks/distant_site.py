@@ -8,11 +8,13 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from tempfile import TemporaryDirectory
+from typing import Any
 
 from isal import igzip
 
 from agents.codec.documents import load_yaml
 from agents.stores.url import open_store
+from benchmarks import network_plugin
 from benchmarks.slow_link import run_slow_link
 from examples.state_store.nodeup_config import serialize_document
 from nodeup.bootstrap.state import compute_config_hash
@@ -30,6 +32,8 @@ REQUEST_SECONDS = 0.1
 #: The size of the official cni-plugins-linux-amd64-v1.6.2.tgz. Debian's plugins have less than half of that.
 CNI_ARCHIVE_BYTES = 52_794_236
 _STORE = f"s3://{BUCKET}/{CLUSTER}"
+#: systemd mounts this on a real machine, and upstream's nodeup fails without it. A test machine's /sys is a tmpfs.
+_MOUNT_BPF = "mount -o remount,rw /sys && mkdir /sys/fs/bpf && mount -t bpf bpf /sys/fs/bpf"
 _GROUPS = {"control-plane-main": "control-plane", "nodes-main": "node"}
 
 
@@ -44,6 +48,7 @@ class DistantSite(KubernetesSite):
         self._registry = private_registry.make_handler(etcd, archives, gzip=igzip.compress)
         for archive in archives:
             archive.unlink()
+        self.network_plugin = network_plugin.NetworkPlugin()
         #: The size of every response so far.
         self.response_bytes: list[int] = []
         self._python(
@@ -52,7 +57,7 @@ class DistantSite(KubernetesSite):
         )  # fmt: skip
         with self._bed.network.entered():
             for group, role in _GROUPS.items():
-                self._add_registry_mirror(group, role)
+                self._edit_config(group, role)
 
     @contextmanager
     def run_link(self, megabits_per_second: float) -> Iterator[None]:
@@ -70,11 +75,13 @@ class DistantSite(KubernetesSite):
 
     def user_data(self, before: str = "", *, group: str = "control-plane-main") -> str:
         """Return user data that writes the time of its start to /run/user-data-started."""
-        script = super().user_data(f"date +%s.%N > /run/user-data-started\n{before}", group=group)
+        script = super().user_data(f"{_MOUNT_BPF}\ndate +%s.%N > /run/user-data-started\n{before}", group=group)
         return script.replace(f"http://{GATEWAY}:{WEB_PORT}", LINK_URL)
 
     def _respond(self, request: Request) -> FakeResponse:
-        if request.path.startswith("/v2/"):
+        if request.path.startswith(f"/v2/{network_plugin.REPOSITORY}/"):
+            response = self.network_plugin.respond(request)
+        elif request.path.startswith("/v2/"):
             response = self._registry(request)
         else:
             response = FakeResponse(body=(self._web / request.path.lstrip("/")).read_bytes())
@@ -82,17 +89,29 @@ class DistantSite(KubernetesSite):
             self.response_bytes.append(len(response.body))
         return response
 
-    def _add_registry_mirror(self, group: str, role: str) -> None:
+    def _edit_config(self, group: str, role: str) -> None:
         store = open_store(_STORE, environment=S3_ENVIRONMENT)
         key = f"igconfig/{role}/{group}/nodeupconfig.yaml"
         before = store.read(key)
         config = load_yaml(before, where=key)
-        config["containerdConfig"]["registryMirrors"] = {REGISTRY: [LINK_URL]}
+        config["containerdConfig"]["registryMirrors"] = {
+            name: [LINK_URL] for name in (REGISTRY, network_plugin.REGISTRY)
+        }
         del config["images"]
+        if role == "node":
+            _use_cilium(config)
         after = serialize_document(config)
         store.write(key, after)
         boot = self._bed.directory / f"boot/{group}/kube_env.yaml"
         boot.write_text(boot.read_text().replace(compute_config_hash(before), compute_config_hash(after)))
+
+
+def _use_cilium(config: dict[str, Any]) -> None:
+    """Edit a worker's configuration to what kops writes for Cilium without kube-proxy. It does not name the image."""
+    config["Networking"]["cilium"] = {}
+    config["Assets"]["amd64"] = [asset for asset in config["Assets"]["amd64"] if "/cni-plugins-" not in asset]
+    for name in ("UsesKubenet", "InstallCNIAssets", "KubeProxy"):
+        del config[name]
 
 
 def _pad_plugins(archive: Path) -> None:

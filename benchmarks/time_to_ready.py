@@ -1,16 +1,16 @@
-"""Measure the time from the start of a new machine's user data until its Node is Ready.
+"""Measure the time from the start of a new machine's user data until its first workload pod runs.
 
     sudo KOPS_NODEUP=… python benchmarks/time_to_ready.py [--rounds 3] [--megabits 200] [--executable DIRECTORY]
 
 One control plane boots with this nodeup and stays up. New workers then join it one at a time, and this nodeup and
-upstream's take turns. Kubernetes, containerd, runc and etcd are real, and the cluster uses kubenet on bare metal.
-kops-controller is a fake, and the state store is moto. The user data comes from packaging/user_data.py, which downloads
-and runs nodeup as kops' script does.
+upstream's take turns. Kubernetes, containerd, runc and etcd are real. The workers' network plugin is a stand-in with
+the size of Cilium (network_plugin.py). kops-controller is a fake, and the state store is moto. The user data comes from
+packaging/user_data.py, which downloads and runs nodeup as kops' script does.
 
 nodeup, the assets and the images come through one link, whose bandwidth all connections share, and which delays each
 request by 100 ms. Requests to the control plane and to the state store are not delayed.
 
-Exits non-zero if a worker takes over 0.6 times upstream's time. Requires root and takes about five minutes.
+Exits non-zero if the pod takes over 0.6 times upstream's time. Requires root and takes about eight minutes.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ from tests.machines.harness.machine import Machine
 from tests.machines.harness.shell import eventually
 from tests.machines.harness.site import BUCKET, CLUSTER, S3_ENVIRONMENT
 
-READY = "Node is Ready, s"
+FIRST_POD = "a workload pod runs, s"
 TARGET_RATIO = 0.6
 _UNITS = {"nodeup's service starts, s": "kops-configuration.service", "kubelet starts, s": "kubelet.service"}
 _FIRST_WORKER_NUMBER = 20
@@ -73,6 +73,7 @@ def main() -> int:
             for number, (program, boots) in enumerate(alternate(sides, options.rounds), _FIRST_WORKER_NUMBER):
                 boots.append(cluster.boot_worker(program, number))
     print(format_table(("control plane", "ours"), [(name, f"{value:.2f}") for name, value in control_plane.items()]))
+    print(f"The network plugin's image has {site.network_plugin.compressed_bytes / 1e6:.0f} MB.")
     rows = [build_row(name, ours, theirs) for name in ours[0]]
     print(format_table(("worker", "ours", "upstream", "ratio", "target", ""), rows))
     return sum(row[-1] == "MISSED" for row in rows)
@@ -85,7 +86,7 @@ def build_row(name: str, ours: Sequence[Boot], theirs: Sequence[Boot]) -> tuple[
     if not other:
         return name, str(summarize(own)), "", "", "", ""
     ratio = summarize_ratios(own, other)
-    target = str(TARGET_RATIO) if name == READY else ""
+    target = str(TARGET_RATIO) if name == FIRST_POD else ""
     verdict = "MISSED" if target and ratio.median > TARGET_RATIO else ""
     return name, str(summarize(own)), str(summarize(other)), str(ratio), target, verdict
 
@@ -108,6 +109,8 @@ class Cluster:
         figures = self._read_figures(node.machine, {"API server is ready, s": time.time()})
         self._controller.start(ADDRESS, machine=node.machine)
         node.wait_for_addons(addons.names())
+        daemon_set = self._site.network_plugin.build_daemon_set(except_on=node.machine.name)
+        self._api.request("POST", "/apis/apps/v1/namespaces/kube-system/daemonsets", daemon_set)
         self._wait_for_pod(node.machine)
         return figures
 
@@ -121,8 +124,8 @@ class Cluster:
             user_data=self._site.user_data(group=GROUP), hosts={f"kops-controller.internal.{CLUSTER}": ADDRESS}
         )
         path = f"/api/v1/nodes/{machine.name}"
-        events = {READY: _wait_until(lambda: is_ready(self._api.get(path)), f"{machine.name} to be Ready")}
-        events["a DaemonSet's pod is ready, s"] = self._wait_for_pod(machine)
+        events = {"Node is Ready, s": _wait_until(lambda: is_ready(self._api.get(path)), f"{machine.name} to be Ready")}
+        events[FIRST_POD] = self._wait_for_pod(machine)
         figures = {"nodeup.xz, MB": (executable / "nodeup.xz").stat().st_size / 1e6}
         figures |= self._read_figures(machine, events)
         journal = machine.run("journalctl --no-pager --output short-unix").stdout
@@ -133,7 +136,7 @@ class Cluster:
 
     def _wait_for_pod(self, machine: Machine) -> float:
         path = f"/api/v1/namespaces/default/pods?fieldSelector=spec.nodeName={machine.name}"
-        return _wait_until(lambda: any(map(is_ready, self._api.items(path))), f"a pod on {machine.name}")
+        return _wait_until(lambda: bool(self._api.items(f"{path},status.phase=Running")), f"a pod on {machine.name}")
 
     def _read_figures(self, machine: Machine, events: Mapping[str, float]) -> Boot:
         """Return the downloaded size, and the seconds from the start of the user data to each unit and event."""
@@ -151,7 +154,7 @@ def _wait_until(condition: Callable[[], bool], what: str) -> float:
             return condition()
         return False
 
-    eventually(holds, within=300, what=what, every=0.1)
+    eventually(holds, within=300, what=what, every=0.2)
     return time.time()
 
 
