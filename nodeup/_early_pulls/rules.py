@@ -5,7 +5,7 @@ from __future__ import annotations
 from agents.kube._node_daemon_sets import NETWORK_PLUGINS
 from nodeup._early_pulls.request import KUBELET_KUBECONFIG, PullRequest
 from nodeup.engine._needs import Need, find_need
-from nodeup.engine.graph import Step, StepGraph
+from nodeup.engine.graph import StepGraph
 from nodeup.planners.components import resolve_image
 from nodeup.planners.context import PlanContext, Profile
 from nodeup.planners.secrets import _get_docker_config_path
@@ -35,18 +35,18 @@ def build_request(context: PlanContext) -> PullRequest | None:
     )
 
 
+def has_preparing_hook(graph: StepGraph) -> bool:
+    """Return True if a hook must run before the kubelet or containerd. It may set up a mirror, or move the images."""
+    earlier = (step.get_setting_values("Before") for step in graph.steps if isinstance(step, Unit) and step.is_hook)
+    return any(name in {"containerd.service", "kubelet.service"} for names in earlier for name in names)
+
+
 def list_awaited_steps(graph: StepGraph) -> set[str]:
     """Return the ids of the steps that must end before the pulls start.
 
     A containerd from the machine image has the cluster's mirrors and proxy only after its step. The kubelet's downloads
-    get the whole link. Hooks and archives may provide the images, or change the settings of registries.
+    get the whole link, and archives may provide the images.
     """
-    before_kubelet = {dependency.on for dependency in graph.dependencies.get("unit:kubelet.service", ())}
-
-    def is_awaited(step: Step) -> bool:
-        if isinstance(step, Unit):
-            return step.is_hook and step.id in before_kubelet
-        return isinstance(step, Asset | ImageArchive | PulledImage) and find_need(step) is not Need.OPTIONAL
-
-    awaited = {step.id for step in graph.steps if is_awaited(step)}
+    downloads = (step for step in graph.steps if isinstance(step, Asset | ImageArchive | PulledImage))
+    awaited = {step.id for step in downloads if find_need(step) is not Need.OPTIONAL}
     return awaited | ({"unit:containerd.service", f"file:{KUBELET_KUBECONFIG}"} & graph.dependencies.keys())

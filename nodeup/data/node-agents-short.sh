@@ -16,7 +16,7 @@ self=/etc/systemd/system/kops-configuration.service.d/node-agents.sh id=/var/lib
 cd /var/lib/toolbox/kops/bin 2>/dev/null || cd /opt/kops/bin || exit; grep -qsxFf $id .instance || { rm -f .started .handed-over; cp $id .instance; }
 until [ -e .handed-over ] && exit; sha256sum -c <<<"${!arch}  nodeup.pinned" 2>/dev/null; do
   ((try < 3)) || [ -e .started ] || { rm -f nodeup.pinned; echo 'node-agents: the release could not be downloaded, or has the wrong SHA-256' | timeout 5 tee .handed-over /dev/console; sync; exit; }
-  sleep $((try++ % 3 * 10)); curl -gfsSL --connect-timeout 10 --speed-limit 50000 --speed-time 20 --max-time 900 -o nodeup.pinned "$source/linux/$arch/nodeup"; done
+  sleep $((try++ % 3 * (10 + RANDOM % 9))); curl -gfsSL --retry 4 --retry-max-time 30 --connect-timeout 10 --speed-limit 50000 --speed-time 20 --max-time 900 -o nodeup.pinned "$source/linux/$arch/nodeup"; done
 
 # From here on, the machine is in the same state as with the long form.
 { grep -E '^(source|a..64)=' $self && sed '1,/^#=== installer/d; /^#=== archive/Q' nodeup.pinned; } >$self.new && mv $self.new $self && bash $self && systemctl daemon-reload && exec bash $self prepare

@@ -16,13 +16,14 @@ import traceback
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import FIRST_COMPLETED, Future, ThreadPoolExecutor, wait
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from dataclasses import dataclass, replace
 from datetime import timedelta
 from enum import Enum
 
 from agents.errors import AgentError, InvariantError, TransientError
 from agents.host.protocol import Host
+from nodeup._activity import awaiting_program
 from nodeup.engine._needs import Need, list_needs
 from nodeup.engine.diff import ResourceDiff, diff_resource, format_field_value
 from nodeup.engine.edits import Overwrite, find_overwrites
@@ -44,7 +45,7 @@ from nodeup.resources.certificate import BootstrapCertificates, Certificate
 from nodeup.resources.cloud import LifecycleCompletion
 from nodeup.resources.file import DAEMON_RELOAD, File
 from nodeup.resources.image import ImageArchive, ImageFiles, PulledImage
-from nodeup.resources.package import AptSource, Package, PackageSet
+from nodeup.resources.package import INSTALL_DEADLINE, LOCK_DEADLINE, AptSource, Package, PackageSet
 from nodeup.resources.protocol import RunContext
 from nodeup.resources.unit import Unit
 
@@ -273,7 +274,7 @@ class _GraphExecution:
     def _list_awaited(self, step: Step, *, includes_optional: bool) -> set[str]:
         """Return the steps that must end before this one starts.
 
-        As with upstream, a hook always waits for the package manager. It may need the lock, and it runs only once.
+        As with upstream, a hook waits for all packages. It may need one of them or their lock, and it runs only once.
         """
         is_service = isinstance(step, Unit) and not step.is_hook
         awaits_optional = step.id in self._optional or (includes_optional and not is_service)
@@ -292,9 +293,12 @@ class _GraphExecution:
         }
         self._timers.clear()
         is_rest_optional = self._optional.issuperset(self._waiting)
+        # After one wait for the package manager's lock has timed out, each further package would hold up the hooks too.
+        is_locked = any(
+            outcome.error and outcome.error.code == "packages-locked" for outcome in self._outcomes.values()
+        )
         for name in self._optional.intersection(self._waiting) if postpones else ():
-            # A package that is still queued would hold up the hooks for another timeout.
-            if is_rest_optional or self._lanes[name] is ConcurrencyLane.PACKAGES:
+            if is_rest_optional or (is_locked and self._lanes[name] is ConcurrencyLane.PACKAGES):
                 self._skip(name, "postponed, because other optional steps took too long")
 
     def _skip(self, name: str, reason: str) -> None:
@@ -458,7 +462,8 @@ def _converge_step(
                 before_change(step, before.difference, context)
             # `actual` was returned by this step's `read` method, so it has the step's own type. The type checker cannot
             # infer that from the `Step` union.
-            step.apply(host, context, before.difference.actual)  # type: ignore[arg-type]
+            with _report_wait(step):
+                step.apply(host, context, before.difference.actual)  # type: ignore[arg-type]
             after = _verify_applied(step, host, context, before.difference)
         except AgentError as error:
             after = StepOutcome(id=step.id, status=StepStatus.FAILED, difference=before.difference, error=error)
@@ -466,6 +471,13 @@ def _converge_step(
     return replace(
         after, started=timedelta(seconds=started_at - run_started_at), duration=timedelta(seconds=end - started_at)
     )
+
+
+def _report_wait(step: Step) -> AbstractContextManager[None]:
+    """Keep a new machine from being handed over while a step waits for the package manager, as upstream would."""
+    if select_lane(step) is ConcurrencyLane.PACKAGES:
+        return awaiting_program(step.id, LOCK_DEADLINE + INSTALL_DEADLINE)
+    return nullcontext()
 
 
 def _verify_applied(step: Step, host: Host, context: RunContext, difference: ResourceDiff) -> StepOutcome:

@@ -15,6 +15,7 @@ from agents.host.disk_data import UNRELIABLE_SIGNATURE, find_data
 from agents.host.protocol import Host
 from agents.host.reading import read_bytes_if_exists, read_text_if_exists
 from agents.values.etcd_mounts import is_etcd_mount_point
+from nodeup._activity import awaiting_program
 from nodeup.resources import _volume_format
 from nodeup.resources._kept_paths import mount_keeping, resolve_path, select_paths_below
 from nodeup.resources.disk_pin import find_pinned_device, read_filesystem_uuid, read_pinned_uuid, write_uuid_drop_in
@@ -169,7 +170,7 @@ class FormattedVolume:
         is_repairable = self.filesystem in _volume_format.EXT_FILESYSTEMS and "ro" not in self.mount_options
         if is_repairable and not _volume_format.is_in_use(host, device):
             # The kernel mounts a file system that is marked as having errors. The mount reports what fsck cannot fix.
-            with suppress(AgentError):
+            with suppress(AgentError), awaiting_program(f"fsck {device}", FORMAT_DEADLINE):
                 log.info(
                     "fsck of %s: %s", device, host.run(["fsck", "-a", device], timeout=FORMAT_DEADLINE).output_tail
                 )

@@ -16,7 +16,6 @@ from agents.errors import AgentError, BusyError, NotFoundError, RefusedError, Sp
 from agents.host.protocol import CommandResult, Host
 from agents.host.reading import list_names_if_exists, read_text_if_exists
 from agents.waiting import no_delays, poll
-from nodeup._activity import awaiting_program
 from nodeup.resources._dpkg_states import is_configured, parse_unfinished, select_half_removed, select_half_unpacked
 from nodeup.resources._follow_up import FollowUpError
 from nodeup.resources.file_locks import find_lock_holder
@@ -80,8 +79,7 @@ class Package:
         """Install the package. The engine calls this method only for the packages that the kubelet does not need."""
         manager = _select_package_manager(context)
         present = manager.installed(host, self.after) if self.after else ()
-        with awaiting_program(self.id, LOCK_DEADLINE + INSTALL_DEADLINE):
-            manager.install(host, context, (self.name,))
+        manager.install(host, context, (self.name,))
         _accept_unlisted((self.name, *present), manager, host)
 
 
@@ -109,10 +107,6 @@ class PackageSet:
     def apply(self, host: Host, context: RunContext, actual: PackageSet | None) -> None:
         """Finish an interrupted run of the package manager, and install the missing packages."""
         missing = tuple(name for name in self.names if actual is None or name not in actual.names)
-        with awaiting_program(self.id, LOCK_DEADLINE + INSTALL_DEADLINE):
-            self._install(missing, host, context)
-
-    def _install(self, missing: Sequence[str], host: Host, context: RunContext) -> None:
         manager = _select_package_manager(context)
         if not missing:
             manager.try_repair(host, context)

@@ -16,6 +16,7 @@ from agents.errors import AgentError
 from agents.host.protocol import Host
 from agents.values._counts import count_of
 from nodeup._early_pulls.request import KUBELET_KUBECONFIG
+from nodeup._early_pulls.rules import has_preparing_hook
 from nodeup._early_pulls.trigger import PullTrigger
 from nodeup.assets.download import DISK_FULL
 from nodeup.assets.prune import collect_used_cache_names, free_cache_space, prune_cache
@@ -45,6 +46,7 @@ from nodeup.run.stability_check import check_stability
 from nodeup.session.load_and_plan import open_session
 from nodeup.session.model import NodeSession
 from nodeup.session.options import SessionOptions
+from nodeup.status._units import list_checked_units
 from nodeup.status.progress import ProgressReporter
 
 log = logging.getLogger(__name__)
@@ -107,6 +109,7 @@ def _load_and_plan(request: _AttemptRequest) -> NodeSession:
         on_step_wait=progress.report_step_wait,
     )
     progress.report_warnings(session.warnings)
+    progress.units = list_checked_units(session.graph)
     return session
 
 
@@ -182,7 +185,7 @@ def _prepare_early_pulls(request: _AttemptRequest, session: NodeSession, graph: 
     """Start the unit that pulls images if this is a worker's first boot, and return the trigger of its pulls."""
     if not (request.is_boot and request.is_whole_plan) or session.early_pulls is None:
         return None
-    if session.host.stat(KUBELET_KUBECONFIG) is not None:
+    if session.host.stat(KUBELET_KUBECONFIG) is not None or has_preparing_hook(graph):
         return None
     trigger = PullTrigger(session.host, session.early_pulls, graph)
     trigger.start_unit(request.options.environment)

@@ -6,12 +6,21 @@ from collections.abc import Iterator, Mapping
 from dataclasses import replace
 
 from agents.host.protocol import Host
+from nodeup.engine.graph import StepGraph
 from nodeup.resources.systemctl import show_many_units
+from nodeup.resources.unit import Unit
 from nodeup.status.view import StatusView
 
 _KUBELET = "kubelet.service"
+#: The prefixes of the units that must run all the time.
+_DAEMONS = (_KUBELET, "containerd.service", "protokube.service", "etcd-manager@")
 #: This unit is planned while the kubelet must not run.
 _WARM_POOL = "nodeup-warm-pool.service"
+
+
+def list_checked_units(graph: StepGraph) -> list[str]:
+    """Return the hooks of a plan, and the units that it starts."""
+    return [step.full_name for step in graph.steps if isinstance(step, Unit) and (step.running or step.is_hook)]
 
 
 def add_unit_problems(view: StatusView, host: Host) -> StatusView:
@@ -32,7 +41,9 @@ def _describe_problems(units: Mapping[str, Mapping[str, str]], *, is_queued: boo
         state = properties.get("ActiveState", "")
         if state == "failed":
             yield f"{name} has failed; see journalctl -u {name}"
+        elif properties.get("SubState") == "auto-restart" and properties.get("Result") != "success":
+            yield f"{name} keeps failing; see journalctl -u {name}"
         elif name == _KUBELET and is_queued:
             yield f"{name} is waiting for other units; see systemctl list-jobs"
-        elif name == _KUBELET and state != "active" and _WARM_POOL not in units:
+        elif name.startswith(_DAEMONS) and state != "active" and not is_queued and _WARM_POOL not in units:
             yield f"{name} is not running ({state}); see journalctl -u {name}"

@@ -75,6 +75,8 @@ class ProgressReporter:
         #: The reason for which this phase last waited for kops-controller.
         self._refusal = ""
         self._warnings: tuple[str, ...] = ()
+        #: The units that `nodeup status` checks. They are those of the whole plan, also in a partial run.
+        self.units: list[str] = []
         self._waiting_since = clock.now()
         self._last_write_time = 0.0
 
@@ -134,8 +136,7 @@ class ProgressReporter:
         message = f"done: {format_result_summary(result)}"
         self._finished_outcomes = list(result.outcomes)
         self._write_to_consoles(f"{message}; {_format_timing_summary(self._phases, build_timeline(result))}")
-        units = [outcome.id.removeprefix("unit:") for outcome in result.outcomes if outcome.id.startswith("unit:")]
-        extra = {"rebootRequiredFor": result.deferred_paths, "units": units}
+        extra = {"rebootRequiredFor": result.deferred_paths, "units": self.units}
         self._write_status("done", message, extra=extra, is_end=True)
 
     def report_retry(self, error: AgentError, until: datetime) -> None:

@@ -92,7 +92,8 @@ def test_all_machines_switch(cluster: Cluster, workstation: Workstation, executa
         spec["fileAssets"] = report["fileAssets"]
     kops.update()
 
-    pauses = ("--control-plane-interval=5s", "--node-interval=5s", "--post-drain-delay=0s", "--validate-count=1")
+    # If kops terminates a machine before its kubelet has reported the unmount, the disk moves only after six minutes.
+    pauses = ("--control-plane-interval=5s", "--node-interval=5s", "--post-drain-delay=20s", "--validate-count=1")
     workstation.run(kops.program, "rolling-update", "cluster", "--yes", *pauses)
     eventually(
         lambda: before.isdisjoint(instance.id for instance in cluster.instances()),

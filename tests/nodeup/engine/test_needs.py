@@ -6,11 +6,13 @@ import threading
 from dataclasses import replace
 from datetime import timedelta
 from pathlib import Path
+from unittest.mock import Mock, call
 
 import pytest
 
 from agents._pending_steps import PendingStep, read_pending_steps, write_pending_steps
-from agents.errors import TransientError
+from agents.errors import BusyError, TransientError
+from nodeup._activity import Observer, set_observer
 from nodeup.engine._needs import Need, find_need
 from nodeup.engine.converge import ConvergeResult, StepOutcome, StepStatus, converge
 from nodeup.engine.graph import Step, StepDependency, StepGraph, build_graph
@@ -19,7 +21,7 @@ from nodeup.planners.kernel_modules import MODULES_FILE
 from nodeup.resources.asset import Asset
 from nodeup.resources.content import FromAsset, LiteralContent
 from nodeup.resources.file import File
-from nodeup.resources.package import Package
+from nodeup.resources.package import AptSource, Package
 from nodeup.resources.unit import Unit
 from nodeup.run._pending import (
     choose_retry_delay,
@@ -170,33 +172,30 @@ def test_boot_postpones_the_optional_steps_behind_one_that_hangs(host: FakeHost)
     assert is_settled(result)
 
 
-def test_hook_waits_for_a_package_that_is_being_installed_but_not_for_the_next_one(host: FakeHost) -> None:
+@pytest.mark.parametrize(
+    ("error", "last"),
+    [(TransientError("no such package"), "failed"), (BusyError("timed out", code="packages-locked"), "skipped")],
+)
+def test_hook_waits_for_all_packages_unless_their_lock_stays_held(host: FakeHost, error, last: str) -> None:
     hook = Unit(name="agent.service", is_hook=True)
-    is_postponed = threading.Event()
     events = []
 
-    def install(step: Step, *_: object) -> None:
-        if step.id == "package:chrony":
-            is_postponed.wait(60)
-        raise TransientError("the lock is held")
+    def install(*_: object) -> None:
+        raise error
 
     def on_event(name: str, outcome: StepOutcome | None) -> None:
-        events.append((name, outcome and outcome.status.value))
-        if name == "package:logrotate":
-            is_postponed.set()
+        if outcome:
+            events.append((name, outcome.status.value))
 
     host.answer(["dpkg-query"])
     graph = build_graph([Package(name="chrony"), Package(name="logrotate"), hook])
-    timeout = timedelta(seconds=0.01)
     context = run_context(host)
-    converge(graph, host, context, before_change=install, on_event=on_event, optional_timeout=timeout, postpones=True)
+    converge(
+        graph, host, context, before_change=install, on_event=on_event, optional_timeout=timedelta(), postpones=True
+    )
 
-    assert events[:4] == [
-        ("package:chrony", None),
-        ("package:logrotate", "skipped"),
-        ("package:chrony", "failed"),
-        (hook.id, None),
-    ]
+    assert events[:2] == [("package:chrony", "failed"), ("package:logrotate", last)]
+    assert events[2][0] == hook.id
 
 
 def test_trial_tolerates_only_the_steps_that_were_pending_before_it() -> None:
@@ -228,3 +227,18 @@ def test_record_of_pending_steps_can_be_read_back_and_emptied(host: FakeHost) ->
     assert read_pending_steps(host) == steps
     write_pending_steps(host, ())
     assert read_pending_steps(host) == ()
+
+
+@pytest.mark.parametrize(
+    "step", [Package(name="chrony"), AptSource(name="gvisor", keyring_url="file:///missing", sources=())]
+)
+def test_every_step_of_the_package_manager_reports_its_wait(host: FakeHost, step: Step) -> None:
+    observer = Mock(spec=Observer)
+    host.answer(["dpkg-query"])
+    set_observer(observer)
+    try:
+        converge(build_graph([step]), host, run_context(host))
+    finally:
+        set_observer(None)
+
+    assert observer.record_program.call_args_list == [call(step.id, timedelta(minutes=30)), call(step.id, None)]

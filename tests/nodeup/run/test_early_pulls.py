@@ -15,7 +15,7 @@ from agents.codec.versioned_json import dump_versioned_json
 from agents.paths import CONTAINERD_SOCKET
 from nodeup._early_pulls.puller import pull_requested_images
 from nodeup._early_pulls.request import KUBELET_KUBECONFIG, REQUEST_KIND, REQUEST_PATH, PullRequest
-from nodeup._early_pulls.rules import build_request, list_awaited_steps
+from nodeup._early_pulls.rules import build_request, has_preparing_hook, list_awaited_steps
 from nodeup._early_pulls.trigger import PullTrigger
 from nodeup.engine.converge import StepOutcome, StepStatus
 from nodeup.engine.graph import StepGraph, build_graph
@@ -35,7 +35,6 @@ CONFIG = {
     "KubeProxy": {"image": PROXY},
     "Networking": {"cilium": {}, "nonMasqueradeCIDR": "100.64.0.0/10"},
     "containerdConfig": {"version": "2.3.4", "sandboxImage": PAUSE},
-    "Hooks": [[{"name": "mirror", "manifest": "ExecStart=/bin/true", "before": ["kubelet.service"]}], None],
 }
 
 
@@ -57,8 +56,8 @@ def node() -> Iterator[tuple[FakeHost, FakeRuntime]]:
         yield host, runtime
 
 
-def build_worker_graph() -> StepGraph:
-    context = plan_context(config=CONFIG)
+def build_worker_graph(**config: object) -> StepGraph:
+    context = plan_context(config=CONFIG | config)
     assets = [Asset(key=source.key, url=source.urls[0]) for source in context.catalog.sources]
     return build_graph(plan(context.spec, context.facts, Profile.NATIVE), assets)
 
@@ -74,7 +73,7 @@ def test_other_machines_request_nothing(settings: dict[str, object]) -> None:
     assert build_request(plan_context(config=CONFIG, **settings)) is None
 
 
-def test_pulls_wait_for_containerd_credentials_hooks_and_the_downloads_that_the_kubelet_needs() -> None:
+def test_pulls_wait_for_containerd_credentials_and_the_downloads_that_the_kubelet_needs() -> None:
     assert list_awaited_steps(build_worker_graph()) == {
         "asset:kubelet",
         "asset:runc.amd64",
@@ -83,8 +82,14 @@ def test_pulls_wait_for_containerd_credentials_hooks_and_the_downloads_that_the_
         "asset:ecr-credential-provider-linux-amd64",
         f"file:{KUBELET_KUBECONFIG}",
         "unit:containerd.service",
-        "unit:mirror.service",
     }
+
+
+@pytest.mark.parametrize(("before", "expected"), [("kubelet.service", True), ("other.service", False)])
+def test_only_hook_before_a_service_of_the_node_prevents_early_pulls(before: str, *, expected: bool) -> None:
+    hook = {"name": "mirror", "manifest": "ExecStart=/bin/true", "before": [before]}
+
+    assert has_preparing_hook(build_worker_graph(Hooks=[[hook], None])) is expected
 
 
 @pytest.mark.parametrize("status", list(StepStatus))

@@ -21,6 +21,9 @@ from tests.fakes.host import FakeHost
             ["kubelet.service is not running (inactive)", "hook.service has failed"],
         ),
         ({"kubelet": "inactive\nJob=12", "hook": "activating"}, ["kubelet.service is waiting for other units"]),
+        ({"kubelet": "active", "containerd": "inactive"}, ["containerd.service is not running (inactive)"]),
+        ({"hook": "activating\nSubState=auto-restart\nResult=exit-code"}, ["hook.service keeps failing"]),
+        ({"hook": "activating\nSubState=auto-restart\nResult=success"}, []),
         ({"kubelet": "inactive", "nodeup-warm-pool": "active"}, []),
     ],
 )

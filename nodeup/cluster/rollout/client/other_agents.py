@@ -24,5 +24,6 @@ def describe_nodes_without_agents(nodes: Sequence[ClusterNode]) -> str:
     names = format_names([f"{node.name} (created {node.created})" for node in nodes])
     return (
         f"upstream's agents, or a release without rollouts, run on {names}. To switch them, edit their groups as "
-        "`nodeup preflight --agents URL` shows, or set KOPS_BASE_URL again if you use it, and replace the machines"
+        "`nodeup preflight --agents URL` shows, or set KOPS_BASE_URL again if you use it, and replace the machines. "
+        "If a group is already edited, the machine's console output shows why the download failed"
     )

@@ -19,6 +19,7 @@ from agents.errors import AccessError
 from agents.kube.api import KubeApi
 from agents.waiting import delays_within, retry
 from nodeup.cluster.rollout.coordinator._traffic import (
+    MIN_DEPARTURE_TIME,
     Departure,
     decide_departure,
     find_dependent_groups,
@@ -99,15 +100,12 @@ class Balancers:
             return find_dependent_groups(targets, listing.groups, taken) or targets
         return None
 
-    def deregister(self, queue: TargetQueue, min_time: timedelta) -> str:
-        """Take a step towards leaving the groups. Return those that may still send traffic.
-
-        A target needs `min_time` to leave, even if its group's deregistration delay is shorter.
-        """
+    def deregister(self, queue: TargetQueue) -> str:
+        """Take a step towards leaving the groups. Return those that may still send traffic."""
 
         def has_left(target: _BalancerTarget) -> bool:
             now = self._clock.monotonic()
-            is_early = now - queue.leaving.get(target, now) < min_time.total_seconds()
+            is_early = now - queue.leaving.get(target, now) < MIN_DEPARTURE_TIME.total_seconds()
             departure = decide_departure(target, self._read_health(target), is_early=is_early)
             if departure is Departure.WAIT:
                 queue.leaving.setdefault(target, now)

@@ -34,7 +34,6 @@ from nodeup.cluster.rollout.coordinator._gate_monitor import GateMonitor
 from nodeup.cluster.rollout.coordinator._node_index import NodeIndex
 from nodeup.cluster.rollout.coordinator._pod_index import PodIndex
 from nodeup.cluster.rollout.coordinator._steps import StepObservation, get_balancer_delay, get_task_status
-from nodeup.cluster.rollout.coordinator._traffic import API_DEPARTURE_TIME
 from nodeup.cluster.rollout.coordinator.cleanup import release_node, take_out_of_service
 from nodeup.cluster.rollout.objects.addons import AddonPod, find_outdated_pods
 from nodeup.cluster.rollout.objects.delivery import deliver_task, read_result, withdraw_task
@@ -275,8 +274,7 @@ class Reconciler:
     def _leave_balancers(self, node: ActiveNode, step: _Step) -> bool:
         """Take one step, and return True if no load balancer sends traffic to the node any more."""
         step.queue = step.queue or TargetQueue(pending=list(node.targets or ()))
-        min_time = API_DEPARTURE_TIME if self.nodes[node.name].has_api_server else timedelta()
-        awaited = self._balancers.deregister(step.queue, min_time)
+        awaited = self._balancers.deregister(step.queue)
         delay = timedelta() if node.keeps_pods else min(get_balancer_delay(self.stored.rollout, node), _LABEL_TIME)
         if not awaited and self._clock.monotonic() - step.since < delay.total_seconds():
             awaited = "the load balancers"

@@ -18,9 +18,9 @@ from agents.clouds.protocol import _TargetHealth
 from nodeup.cluster.rollout.objects.record import _BalancerTarget
 from nodeup.cluster.rollout.objects.task import Preview
 
-#: "Deregistration delay" in the same guide recommends at least this much. kops gives the API's groups 30 seconds, and
-#: the cluster spec has no field for that.
-API_DEPARTURE_TIME = timedelta(seconds=120)
+#: "Deregistration delay" in the same guide recommends at least this much. kops gives the API's groups 30 seconds.
+#: A balancer can open new connections to a deregistered target for minutes, whatever the group's delay is.
+MIN_DEPARTURE_TIME = timedelta(seconds=120)
 
 
 class Departure(Enum):

@@ -102,8 +102,8 @@ def test_api_server_leaves_its_balancer_for_a_restart_and_keeps_its_pods(monkeyp
     assert set(cluster.states.values()) == {"healthy"}
 
 
-@pytest.mark.parametrize(("group", "seconds"), [("cp", 120), ("web", 30)])
-def test_only_api_server_waits_longer_than_a_short_deregistration_delay(monkeypatch, group: str, seconds: int) -> None:
+@pytest.mark.parametrize("group", ["cp", "web"])
+def test_node_waits_two_minutes_despite_a_shorter_deregistration_delay(monkeypatch, group: str) -> None:
     cluster = BalancedCluster(monkeypatch, group)
     cluster.elb.deregistration_seconds = 30
     cluster.play(lambda _: "draining" in cluster.states.values())
@@ -111,7 +111,7 @@ def test_only_api_server_waits_longer_than_a_short_deregistration_delay(monkeypa
 
     cluster.play(lambda _: cluster.disruptions)
 
-    assert seconds <= cluster.clock.monotonic() - deregistered <= seconds + 20
+    assert 120 <= cluster.clock.monotonic() - deregistered <= 140
 
 
 def test_rollout_completes_if_the_group_is_deleted_while_a_node_is_out(monkeypatch) -> None:
