@@ -1,7 +1,6 @@
 """A stand-in for the AWS cloud controller manager, whose image is not available to tests.
 
 It initializes nodes, routes their pod ranges, and deletes the nodes of terminated instances once they are not Ready.
-It has no leader election.
 
 Sources: "Cloud Controller Manager" in the Kubernetes documentation, and controllers/nodelifecycle of
 kubernetes/cloud-provider.
@@ -13,6 +12,7 @@ import time
 from contextlib import suppress
 from typing import Any
 
+from tests.aws.election import Election
 from tests.aws.kubernetes_api import ApiError, KubernetesApi, is_ready
 from tests.aws.region.account import REGION, Account
 from tests.machines.harness.network import Network
@@ -31,10 +31,13 @@ class CloudController:
         self._network = network
         self._routes: dict[str, str] = {}
         self._next_monitoring = 0.0
+        self._election = Election()
 
     def reconcile(self) -> None:
         with suppress(ApiError):  # The next reconcile pass retries.
             nodes = self._api.items("/api/v1/nodes")
+            if not self._election.renew():
+                return
             instances = {instance.id: instance for instance in self._account.instances()}
             self._delete_gone_nodes([node for node in nodes if node["metadata"]["name"] not in instances])
             for node in nodes:

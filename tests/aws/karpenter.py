@@ -1,7 +1,7 @@
 """A mock of Karpenter, which launches a machine for each NodeClaim and terminates its machines that have none.
 
 The test decides when to create or delete a NodeClaim. Machines use the launch template of the workers' group. The mock
-has no leader election, and collects garbage in every pass, so it acts on any state that the API ever serves. Drift,
+collects garbage in every pass, so it acts on any state that the API serves while it leads. Drift,
 consolidation and the registration timeout are not simulated.
 
 Sources, under pkg/controllers: nodeclaim/lifecycle, nodeclaim/garbagecollection and node/termination of
@@ -19,6 +19,7 @@ from typing import Any
 from agents.kube.api import Document
 from tests.aws.attacher import ATTACHMENTS
 from tests.aws.cluster import Cluster
+from tests.aws.election import Election
 from tests.aws.installation import CLUSTER, INSTANCE_TYPE, WORKER_GROUP
 from tests.aws.kubernetes_api import ApiError, is_ready
 from tests.aws.region.account import get_tags
@@ -50,6 +51,7 @@ class Karpenter:
         #: The instance of each NodeClaim by its UID, so that a failed status update launches no second one.
         self._launched: dict[str, Any] = {}
         self._launch_times: dict[str, float] = {}
+        self._election = Election()
 
     def install(self) -> None:
         """Create the custom resources and one NodePool."""
@@ -92,6 +94,8 @@ class Karpenter:
                 if get_tags(instance).items() >= _TAGS.items()
             }
             claims = self._api.items(_CLAIMS)
+            if not self._election.renew():
+                return
             nodes = {node["spec"].get("providerID"): node for node in self._api.items(_NODES)}
             by_provider_id = {_get_provider_id(claim): claim for claim in claims}
             for provider_id in instances.keys() - by_provider_id.keys():

@@ -137,6 +137,7 @@ def test_restore_and_its_undo_keep_machines_and_disks(
 
     with enforce_invariants(cluster, database):
         undo = restore(workstation, backup, limit_seconds=RESTORE_LIMIT_SECONDS)
+        assert "daemonset/" not in workstation.history[-1][1].partition("Kubernetes, read from")[2]
         assert list_web_versions(cluster) == {None}
         assert_works(cluster)
 

@@ -196,7 +196,11 @@ class Account:
         if created := _CREATED_TYPES.get(call.operation):
             return [f"{created}/new"]
         fields = call.parameters
-        ids = [fields[name] for name in fields if re.fullmatch(r"(Instance|LaunchTemplate|Resource|Volume)Id(\.\d+)?", name)]
+        ids = [
+            fields[name]
+            for name in fields
+            if re.fullmatch(r"(Instance|LaunchTemplate|Resource|Volume)Id(\.\d+)?", name)
+        ]
         if template := self.ec2.launch_template_name_to_ids.get(fields.get("LaunchTemplateName")):
             ids.append(template)
         return [f"{kind}/{item}" for item in ids if (kind := _TYPES_BY_PREFIX.get(item.partition("-")[0]))]

@@ -60,9 +60,9 @@ def rollout(wanted, ready, later):
     return [replica_set("web-1", wanted, ready, ROLLOUT), replica_set("web-2", later, later, ROLLOUT)]
 
 
-def pod(name, owner=None, *, is_ready=True, policy="Always"):
+def pod(name, owner=None, *, is_ready=True, policy="Always", node="a"):
     status = {"conditions": [{"type": "Ready", "status": str(is_ready)}]}
-    return build(Kind.POD, name, {"restartPolicy": policy, "nodeName": "a"}, status, owner)
+    return build(Kind.POD, name, {"restartPolicy": policy, "nodeName": node}, status, owner)
 
 
 def read(objects):
@@ -72,9 +72,11 @@ def read(objects):
     return Inventory(cluster_uid="1", objects={kind: summarize_stored(kind, values[kind], NO_KEYS) for kind in values})
 
 
-def judge(backup, now, *, pods=None, first=None, silent=()):
+def judge(backup, now, *, pods=None, first=None, nodes="abcdefghij", silent=()):
     reading = PodReading() if pods is None else PodReading(namespaces=frozenset({"shop"}), pods=read(pods)[Kind.POD])
-    return WorkloadJudge(read(backup)).judge(read(now), reading, first=read(first or now), silent_nodes=silent)
+    return WorkloadJudge(read(backup)).judge(
+        read(now), reading, first=read(first or now), nodes=set(nodes), silent=silent
+    )
 
 
 def get_state(report: WorkloadReport):
@@ -136,6 +138,23 @@ def test_scaling_up_during_the_wait_is_no_problem():
 
 def test_daemon_set_needs_no_pod_on_a_node_that_does_not_report():
     assert get_state(judge(daemon_set(3, 3), daemon_set(3, 2), silent=["gone"])) == "available"
+
+
+@pytest.mark.parametrize(
+    ("nodes", "placed", "ready", "state"),
+    [
+        ("abc", None, "abc", "available"),
+        ("abc", None, "ab", "unavailable"),
+        ("abcdef", "abcz", "abc", "available"),
+        ("abcdef", "abcz", "ab", "unavailable"),
+        ("abcdef", "abcdz", "abc", "unavailable"),
+    ],
+)
+def test_daemon_set_needs_no_pod_on_a_deleted_node_that_its_status_still_counts(nodes, placed, ready, state):
+    owner = ("apps/v1", "DaemonSet", "agent")
+    pods = placed and [pod(f"agent-{node}", owner, is_ready=node in ready, node=node) for node in placed]
+
+    assert get_state(judge(daemon_set(3, 3), daemon_set(4, len(ready)), pods=pods, nodes=nodes)) == state
 
 
 def test_pods_without_a_status_are_judged_once_pods_are_read():

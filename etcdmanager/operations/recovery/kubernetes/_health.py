@@ -181,6 +181,8 @@ class Assessment:
     absent_nodes: frozenset[str]
     #: The Nodes that exist and do not report, including those that the restore brought back.
     silent_nodes: frozenset[str]
+    #: All Nodes that exist.
+    nodes: frozenset[str]
     #: True if the controller manager has had a leader since the restore, or does not elect one.
     has_controller_manager: bool
 
@@ -250,6 +252,7 @@ def assess(now: Inventory, baseline: Baseline) -> Assessment:
         or bool((servers | controllers) - renewed or awaited_nodes - ready or served - serving or outdated),
         absent_nodes=frozenset({*nodes, *rewound_nodes} - reporting),
         silent_nodes=frozenset(now[Kind.NODE].keys() - reporting),
+        nodes=frozenset(now[Kind.NODE]),
         has_controller_manager=bool(renewed) and CONTROLLER_MANAGER not in controllers - renewed,
     )
 

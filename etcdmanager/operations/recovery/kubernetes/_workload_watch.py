@@ -7,7 +7,7 @@ from collections.abc import Collection
 from agents.errors import DeadlineError, TransientError
 from etcdmanager.operations.recovery.kubernetes._attempt import Attempt
 from etcdmanager.operations.recovery.kubernetes._decryption import is_decryption_failure
-from etcdmanager.operations.recovery.kubernetes._health import describe_problems
+from etcdmanager.operations.recovery.kubernetes._health import Assessment, describe_problems
 from etcdmanager.operations.recovery.kubernetes._inventory import WORKLOAD_KINDS, Inventory, Kind
 from etcdmanager.operations.recovery.kubernetes._readers import ClusterIdentity, LiveReader
 from etcdmanager.operations.recovery.kubernetes._workloads import PodReading, WorkloadJudge, WorkloadReport
@@ -38,7 +38,7 @@ class WorkloadWatch:
         """Whether a longer wait may change the result for the better."""
         return self._may_pass or self._report.available < self._report.total
 
-    def read_status(self, silent_nodes: Collection[str], deadline: float) -> None:
+    def read_status(self, found: Assessment, deadline: float) -> None:
         """Judge the workloads by their status. Call this only once the controller manager has a leader."""
         if not self._judge.has_workloads:
             return
@@ -50,9 +50,11 @@ class WorkloadWatch:
         self._last = now
         self._failure = ""
         self._may_pass = False
-        self._report = self._judge.judge(now, PodReading(), first=self._first, silent_nodes=silent_nodes)
+        self._report = self._judge.judge(
+            now, PodReading(), first=self._first, nodes=found.nodes, silent=found.silent_nodes
+        )
 
-    def read_pods(self, silent_nodes: Collection[str], deadline: float) -> None:
+    def read_pods(self, found: Assessment, deadline: float) -> None:
         """Confirm the last status with the pods. This is too expensive for every reading."""
         if self._first is None or self._last is None or not self._namespaces:
             return
@@ -64,7 +66,9 @@ class WorkloadWatch:
             self._failure = "the pods of the workloads; cannot decrypt or decode them"
         else:
             pods = PodReading(namespaces=self._namespaces, pods=now[Kind.POD])
-            self._report = self._judge.judge(self._last, pods, first=self._first, silent_nodes=silent_nodes)
+            self._report = self._judge.judge(
+                self._last, pods, first=self._first, nodes=found.nodes, silent=found.silent_nodes
+            )
 
     def describe(self) -> ClusterOutcome:
         """Return the workloads' part of the result."""

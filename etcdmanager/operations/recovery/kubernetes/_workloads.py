@@ -80,14 +80,15 @@ class WorkloadJudge:
         return frozenset({*doubtful, *map(_get_namespace, self._loose)})
 
     def judge(
-        self, now: Inventory, pods: PodReading, *, first: Inventory, silent_nodes: Collection[str] = ()
+        self, now: Inventory, pods: PodReading, *, first: Inventory, nodes: Collection[str], silent: Collection[str]
     ) -> WorkloadReport:
         """Judge the workloads in `now`, and those without a status if `pods` covers them.
 
         `first` is the first reading after the restore. A workload that has been scaled up since is judged by its size
-        then, because a busy cluster always has one that is growing.
+        then, because a busy cluster always has one that is growing. `silent` are those `nodes` that do not report.
         """
-        running = [pod for pod in pods.pods.values() if pod.node not in silent_nodes]
+        running = [pod for pod in pods.pods.values() if pod.node not in silent]
+        placed = Counter((pod.owner, pod.node in nodes) for pod in pods.pods.values())
         found = {**self._count(_limit_to_pods(now, running, pods.namespaces)), **_count_loose(running)}
         sizes = {name: one.replicas.wanted for name, one in _list_named(first, (Kind.DEPLOYMENT, Kind.STATEFUL_SET))}
         skipped = {name for name, _ in _list_named(now, WORKLOAD_KINDS, opaque=True)}
@@ -102,8 +103,10 @@ class WorkloadJudge:
                 continue
             wanted = min(new.wanted, max(old.wanted, sizes.get(name, new.wanted)))
             if name.startswith("daemonset/"):
+                # The status counts a deleted Node until the garbage collector has removed its pod, a minute later.
+                existing = min(wanted, len(nodes), max(wanted - placed[name, False], placed[name, True]))
                 # Nodes that do not report are a finding of their own.
-                wanted = max(wanted - len(silent_nodes), min(wanted, 1))
+                wanted = max(existing - len(silent), min(wanted, 1))
             state, detail = _judge(name, old, replace(new, wanted=wanted))
             states[state].append(f"{name} ({detail})")
         return WorkloadReport(

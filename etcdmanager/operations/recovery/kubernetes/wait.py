@@ -82,13 +82,13 @@ def _poll(
             if is_first or not found.has_writes:
                 grace_ends = time.monotonic() + _GRACE_SECONDS
             if found.has_controller_manager:
-                workloads.read_status(found.silent_nodes, deadline + _OVERTIME_SECONDS)
+                workloads.read_status(found, deadline + _OVERTIME_SECONDS)
             clean_since = math.inf if found.problems or workloads.is_recovering else min(clean_since, time.monotonic())
             is_late = time.monotonic() >= grace_ends
             is_clean = time.monotonic() >= clean_since + _CLEAN_SECONDS and (is_late or not found.has_unrenewed_leases)
             is_stuck = found.problems and not found.is_recovering and not workloads.is_recovering and is_late
             if ((is_clean or is_stuck) and time.monotonic() >= pods_due) or time.monotonic() >= deadline:
-                workloads.read_pods(found.silent_nodes, max(deadline, time.monotonic()) + _OVERTIME_SECONDS)
+                workloads.read_pods(found, max(deadline, time.monotonic()) + _OVERTIME_SECONDS)
                 if not workloads.is_recovering or time.monotonic() >= deadline:
                     return _conclude(survey, identity, found, workloads.describe())
                 pods_due = time.monotonic() + _CLEAN_SECONDS
