@@ -57,6 +57,7 @@ EXPECTED_SKIPS = {
     "TEST_STORE_URL": "a real bucket needs a cloud account (TEST_STORE_URL)",
     "TEST_OPENSTACK": "a real OpenStack needs a cloud account (TEST_OPENSTACK)",
     "^set KOPS_STATE_STORES": "the state stores that kops wrote are not in this repository (KOPS_STATE_STORES)",
+    "ADDON_IMAGES": "the images of kops' addons are not in this repository (ADDON_IMAGES)",
     r"^etcd 3\.[67]\S* not found": "neither Debian nor conda-forge packages etcd 3.6 or 3.7",
     "needs CAP_SYS_RESOURCE": "growing a mounted ext4 needs CAP_SYS_RESOURCE, which this machine withholds",
     "^this (machine|kernel) (cannot listen|has only loopback|has no scheduler)": (
