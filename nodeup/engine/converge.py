@@ -25,6 +25,7 @@ from agents.errors import AgentError, InvariantError, TransientError
 from agents.host.protocol import Host
 from nodeup._activity import awaiting_program
 from nodeup.engine._needs import Need, list_needs
+from nodeup.engine._optional_wait import POLL_INTERVAL, OptionalWait
 from nodeup.engine.diff import ResourceDiff, diff_resource, format_field_value
 from nodeup.engine.edits import Overwrite, find_overwrites
 from nodeup.engine.graph import FOLLOWED_RULES, Step, StepDependency, StepGraph, _is_hook
@@ -44,8 +45,17 @@ from nodeup.resources.asset import Asset
 from nodeup.resources.certificate import BootstrapCertificates, Certificate
 from nodeup.resources.cloud import LifecycleCompletion
 from nodeup.resources.file import DAEMON_RELOAD, File
+from nodeup.resources.file_locks import find_lock_holder
 from nodeup.resources.image import ImageArchive, ImageFiles, PulledImage
-from nodeup.resources.package import INSTALL_DEADLINE, LOCK_DEADLINE, AptSource, Package, PackageSet
+from nodeup.resources.package import (
+    DPKG_LOCKS,
+    INSTALL_DEADLINE,
+    LOCK_DEADLINE,
+    RPM_LOCKS,
+    AptSource,
+    Package,
+    PackageSet,
+)
 from nodeup.resources.protocol import RunContext
 from nodeup.resources.unit import Unit
 
@@ -179,8 +189,8 @@ def converge(  # noqa: PLR0913 - the keyword arguments are optional
     `overwrites` lists the files that differ from the plan, with the hooks that must then run again. If it is None, they
     are found from the graph alone.
 
-    Optional steps hold up other steps for at most `optional_timeout`. If `postpones` is True, those that have not
-    started by then are skipped once all other steps are done.
+    Optional steps hold up other steps for at most `optional_timeout`, not counting the time for which a hook waits
+    for the package database. If `postpones` is True, those that have not started by then are skipped.
     """
     overwrites = _find_overwrites(graph, host, context) if overwrites is None else overwrites
     record_boot_progress(graph.steps, host, context)
@@ -246,8 +256,7 @@ class _GraphExecution:
     def execute(
         self, overwrites: Sequence[Overwrite], optional_timeout: timedelta, *, postpones: bool
     ) -> dict[str, StepOutcome]:
-        # The time for which only optional steps have been running.
-        held_up = timedelta()
+        optional_wait = OptionalWait(optional_timeout)
         with (
             _shorten_switch_interval(),
             ThreadPoolExecutor(max_workers=2 * sum(LANE_LIMITS.values()), thread_name_prefix="nodeup") as pool,
@@ -259,32 +268,32 @@ class _GraphExecution:
                 if not self._running:
                     continue
                 is_held_up = all(step.id in self._optional for step in self._running.values())
-                remaining = (optional_timeout - held_up).total_seconds()
+                remaining = min(optional_wait.remaining, POLL_INTERVAL).total_seconds()
                 timeout = remaining if is_held_up and remaining > 0 else None
                 since = self.elapsed()
                 done, _ = wait(self._running, timeout=timeout, return_when=FIRST_COMPLETED)
                 if is_held_up:
-                    held_up += self.elapsed() - since
+                    optional_wait.add(self.elapsed() - since, is_locked=self._is_hook_locked_out())
                 for future in done:
                     self._record_outcome(_collect_outcome(future, self._running.pop(future)))
-                if held_up >= optional_timeout:
+                if optional_wait.remaining <= timedelta():
                     self._stop_waiting(postpones=postpones)
         return self._outcomes
 
-    def _list_awaited(self, step: Step, *, includes_optional: bool) -> set[str]:
-        """Return the steps that must end before this one starts.
+    def _is_hook_locked_out(self) -> bool:
+        """Return True if a hook waits for a package, and the package database is locked."""
+        is_installing = any(self._lanes[step.id] is ConcurrencyLane.PACKAGES for step in self._running.values())
+        is_awaited = is_installing and any(map(_is_hook, self._waiting.values()))
+        return is_awaited and find_lock_holder(self._host, (*DPKG_LOCKS, *RPM_LOCKS)) is not None
 
-        As with upstream, a hook waits for all packages. It may need one of them or their lock, and it runs only once.
-        """
+    def _list_awaited(self, step: Step, *, includes_optional: bool) -> set[str]:
+        """Return the steps that must end before this one starts."""
         is_service = isinstance(step, Unit) and not step.is_hook
         awaits_optional = step.id in self._optional or (includes_optional and not is_service)
         return {
             dependency.on
             for dependency in self._graph.dependencies[step.id]
-            if awaits_optional
-            or dependency.on not in self._optional
-            or dependency.rule in FOLLOWED_RULES
-            or (_is_hook(step) and self._lanes[dependency.on] is ConcurrencyLane.PACKAGES)
+            if awaits_optional or dependency.on not in self._optional or dependency.rule in FOLLOWED_RULES
         }
 
     def _stop_waiting(self, *, postpones: bool) -> None:
@@ -293,12 +302,9 @@ class _GraphExecution:
         }
         self._timers.clear()
         is_rest_optional = self._optional.issuperset(self._waiting)
-        # After one wait for the package manager's lock has timed out, each further package would hold up the hooks too.
-        is_locked = any(
-            outcome.error and outcome.error.code == "packages-locked" for outcome in self._outcomes.values()
-        )
         for name in self._optional.intersection(self._waiting) if postpones else ():
-            if is_rest_optional or (is_locked and self._lanes[name] is ConcurrencyLane.PACKAGES):
+            # A package that is still queued would take the lock while the hooks run.
+            if is_rest_optional or self._lanes[name] is ConcurrencyLane.PACKAGES:
                 self._skip(name, "postponed, because other optional steps took too long")
 
     def _skip(self, name: str, reason: str) -> None:

@@ -7,7 +7,7 @@ from dataclasses import replace
 
 from agents.host.protocol import Host
 from nodeup.engine.graph import StepGraph
-from nodeup.resources.systemctl import show_many_units
+from nodeup.resources.systemctl import query_systemctl, show_many_units
 from nodeup.resources.unit import Unit
 from nodeup.status.view import StatusView
 
@@ -30,10 +30,22 @@ def add_unit_problems(view: StatusView, host: Host) -> StatusView:
         return view
     # systemctl rejects the whole query if it names a template.
     units = show_many_units(host, [str(name) for name in names if "@." not in str(name)])
+    units = _read_failed_requirements(host, units) | units
     kubelet = units.get(_KUBELET, {})
     is_queued = kubelet.get("ActiveState") == "inactive" and kubelet.get("Job", "") not in {"", "0"}
     problems = tuple(_describe_problems(units, is_queued=is_queued))
     return replace(view, unit_problems=problems, is_kubelet_queued=is_queued)
+
+
+def _read_failed_requirements(host: Host, units: Mapping[str, Mapping[str, str]]) -> dict[str, dict[str, str]]:
+    """Return the failed units that inactive ones require. systemd leaves a hook inactive if its requirement fails."""
+    inactive = [name for name, properties in units.items() if properties.get("ActiveState") == "inactive"]
+    if not inactive:
+        return {}
+    text = query_systemctl(host, "show", "--value", "--property=Requires,Requisite,BindsTo", *inactive) or ""
+    # systemctl quotes names with escapes, such as those of devices. They are no use as arguments.
+    required = show_many_units(host, sorted({name for name in text.split() if name[0].isalnum()}))
+    return {name: properties for name, properties in required.items() if properties.get("ActiveState") == "failed"}
 
 
 def _describe_problems(units: Mapping[str, Mapping[str, str]], *, is_queued: bool) -> Iterator[str]:

@@ -148,6 +148,7 @@ def test_daemon_set_needs_no_pod_on_a_node_that_does_not_report():
         ("abcdef", "abcz", "abc", "available"),
         ("abcdef", "abcz", "ab", "unavailable"),
         ("abcdef", "abcdz", "abc", "unavailable"),
+        ("abcdef", ["a", "b", "c", ""], ["a", "b", "c"], "unavailable"),
     ],
 )
 def test_daemon_set_needs_no_pod_on_a_deleted_node_that_its_status_still_counts(nodes, placed, ready, state):

@@ -11,9 +11,10 @@ from unittest.mock import Mock, call
 import pytest
 
 from agents._pending_steps import PendingStep, read_pending_steps, write_pending_steps
-from agents.errors import BusyError, TransientError
+from agents.errors import TransientError
 from nodeup._activity import Observer, set_observer
 from nodeup.engine._needs import Need, find_need
+from nodeup.engine._optional_wait import OptionalWait
 from nodeup.engine.converge import ConvergeResult, StepOutcome, StepStatus, converge
 from nodeup.engine.graph import Step, StepDependency, StepGraph, build_graph
 from nodeup.planners.hooks import CLEANUP_DROP_IN_NAME
@@ -21,7 +22,7 @@ from nodeup.planners.kernel_modules import MODULES_FILE
 from nodeup.resources.asset import Asset
 from nodeup.resources.content import FromAsset, LiteralContent
 from nodeup.resources.file import File
-from nodeup.resources.package import AptSource, Package
+from nodeup.resources.package import DPKG_LOCKS, AptSource, Package
 from nodeup.resources.unit import Unit
 from nodeup.run._pending import (
     choose_retry_delay,
@@ -173,29 +174,47 @@ def test_boot_postpones_the_optional_steps_behind_one_that_hangs(host: FakeHost)
 
 
 @pytest.mark.parametrize(
-    ("error", "last"),
-    [(TransientError("no such package"), "failed"), (BusyError("timed out", code="packages-locked"), "skipped")],
+    ("is_locked", "order"),
+    [(True, ["chrony failed", "logrotate failed", "agent"]), (False, ["logrotate skipped", "agent", "chrony failed"])],
 )
-def test_hook_waits_for_all_packages_unless_their_lock_stays_held(host: FakeHost, error, last: str) -> None:
-    hook = Unit(name="agent.service", is_hook=True)
+def test_hook_outlasts_the_timeout_only_while_dpkg_is_locked(host: FakeHost, order, *, is_locked: bool) -> None:
+    hook = Unit(name="agent", is_hook=True)
+    has_hook_started = threading.Event()
     events = []
 
-    def install(*_: object) -> None:
-        raise error
+    def install(step: Step, *_: object) -> None:
+        if step.id == "package:chrony":
+            has_hook_started.wait(0.3 if is_locked else 60)
+        raise TransientError("no such package")
 
     def on_event(name: str, outcome: StepOutcome | None) -> None:
-        if outcome:
-            events.append((name, outcome.status.value))
+        if name == hook.id and outcome is None:
+            events.append(hook.name)
+            has_hook_started.set()
+        elif outcome and name != hook.id:
+            events.append(f"{name.removeprefix('package:')} {outcome.status.value}")
 
     host.answer(["dpkg-query"])
+    host.write(DPKG_LOCKS[0], b"")
+    stat = host.stat(DPKG_LOCKS[0])
+    lock = f"1: POSIX ADVISORY WRITE 7 {stat.device[0]:02x}:{stat.device[1]:02x}:{stat.inode} 0 EOF"
+    host.write("/proc/locks", lock.encode() if is_locked else b"")
     graph = build_graph([Package(name="chrony"), Package(name="logrotate"), hook])
+    timeout = timedelta(seconds=0.01)
     context = run_context(host)
-    converge(
-        graph, host, context, before_change=install, on_event=on_event, optional_timeout=timedelta(), postpones=True
-    )
+    converge(graph, host, context, before_change=install, on_event=on_event, optional_timeout=timeout, postpones=True)
 
-    assert events[:2] == [("package:chrony", "failed"), ("package:logrotate", last)]
-    assert events[2][0] == hook.id
+    assert events == order
+
+
+def test_all_waits_for_the_lock_share_one_deadline() -> None:
+    wait = OptionalWait(timedelta(minutes=2))
+    minutes = 0
+    while wait.remaining > timedelta():
+        wait.add(timedelta(minutes=1), is_locked=True)
+        minutes += 1
+
+    assert minutes == 12
 
 
 def test_trial_tolerates_only_the_steps_that_were_pending_before_it() -> None:

@@ -88,7 +88,8 @@ class WorkloadJudge:
         then, because a busy cluster always has one that is growing. `silent` are those `nodes` that do not report.
         """
         running = [pod for pod in pods.pods.values() if pod.node not in silent]
-        placed = Counter((pod.owner, pod.node in nodes) for pod in pods.pods.values())
+        # A pod that is not scheduled yet has no node, and is wanted.
+        placed = Counter((pod.owner, not pod.node or pod.node in nodes) for pod in pods.pods.values())
         found = {**self._count(_limit_to_pods(now, running, pods.namespaces)), **_count_loose(running)}
         sizes = {name: one.replicas.wanted for name, one in _list_named(first, (Kind.DEPLOYMENT, Kind.STATEFUL_SET))}
         skipped = {name for name, _ in _list_named(now, WORKLOAD_KINDS, opaque=True)}
