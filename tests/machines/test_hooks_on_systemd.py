@@ -9,6 +9,7 @@ import pytest
 
 from agents.clock import SystemClock
 from agents.host.protocol import CommandResult
+from agents.service.status import AgentStatus
 from nodeup.engine.converge import ConvergeResult, converge
 from nodeup.engine.graph import build_graph
 from nodeup.install import UNIT
@@ -17,6 +18,8 @@ from nodeup.render.systemd_unit import escape_user_command, join_flags, quote_en
 from nodeup.resources._unit_jobs import read_job_queue
 from nodeup.resources.unit import Unit
 from nodeup.run.stability_check import check_stability
+from nodeup.status._units import add_unit_problems
+from nodeup.status.view import StatusView
 from tests.fakes.host import FakeHost
 from tests.fakes.plan_context import plan_context
 from tests.fakes.run_context import run_context
@@ -104,6 +107,14 @@ def test_first_apply_succeeds_with_hooks_of_every_unit_type() -> None:
             "unit:failing.service",
         }
         assert machine.run("cat /run/periodic").stdout == "ran\n"
+        units = ["periodic.service", "skipped.service", "looping.service", "blocked.service"]
+        machine.run("systemd-run --unit=looping -p Restart=always -p RestartSec=1h false")
+        blocked = f"[Unit]\nRequires=failing.service\nAfter=failing.service\n{ONESHOT}ExecStart=/bin/true\n"
+        machine.run(f"echo '{blocked}' >/run/systemd/system/blocked.service; ! systemctl start blocked")
+        status = AgentStatus(agent="nodeup", state="done", message="done", details={"units": units})
+        view = StatusView(hostname="node", status=status, now=SystemClock().now(), is_alive=False, is_before_boot=False)
+        problems = [problem.partition(";")[0] for problem in add_unit_problems(view, host).unit_problems]
+        assert problems == ["failing.service has failed", "looping.service keeps failing"]
 
 
 @pytest.mark.slow
