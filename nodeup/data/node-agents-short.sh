@@ -19,4 +19,4 @@ until [ -e .handed-over ] && exit; sha256sum -c <<<"${!arch}  nodeup.pinned" 2>/
   sleep $((try++ % 3 * (10 + RANDOM % 9))); curl -gfsSL --retry 4 --retry-max-time 30 --connect-timeout 10 --speed-limit 50000 --speed-time 20 --max-time 900 -o nodeup.pinned "$source/linux/$arch/nodeup"; done
 
 # From here on, the machine is in the same state as with the long form.
-{ grep -E '^(source|a..64)=' $self && sed '1,/^#=== installer/d; /^#=== archive/Q' nodeup.pinned; } >$self.new && mv $self.new $self && bash $self && systemctl daemon-reload && exec bash $self prepare
+{ grep -E '^(source|a..64)=' $self && sed '1,/^#=== installer/d; /^#=== archive/Q' nodeup.pinned; } >$self.new && mv $self.new $self && bash $self && { systemctl daemon-reload; exec bash $self prepare; }

@@ -55,6 +55,8 @@ fetch_azureblob() {
   echo "header \"Authorization: Bearer $(field access_token <<<"$token")\"" | get -K - -H x-ms-version:2017-11-09 "$source/$1"
 }
 
+# systemd drops requests while it executes itself again, as it does after a library update at the first boot.
+systemctl() { for _ in {1..9}; do command systemctl "$@" && return; sleep 1; done; false; }
 show() { systemctl show -p "$2" "$1" | cut -d = -f 2; }
 is_upstream() { [ nodeup -ef nodeup.upstream ]; }
 # Succeed if the node may have been Ready, or if an etcd-manager may have started. An image can contain old pod logs.
@@ -165,7 +167,7 @@ watch() {
     systemctl stop $unit
     journalctl -q -u $unit -n 10 -o cat | cut -c -300 | timeout 5 tee /dev/console >/dev/null
     is_in_use || [ -e $grace.veto ] || give_up "$why"
-    systemctl reset-failed $unit
+    command systemctl reset-failed $unit
     systemctl restart --no-block $unit
   fi
   until [ ! -e .handed-over ] || annotate; do sleep 10; done
@@ -177,8 +179,7 @@ take_over() {
   [ -e ${self%sh}conf ] || is_in_use && return
   set_up
   systemctl daemon-reload
-  systemctl restart --no-block $unit
-  systemctl stop kubelet
+  systemctl restart --no-block $unit && systemctl stop kubelet
 }
 
 # A script that was damaged when it was pasted does nothing, so upstream's nodeup runs.

@@ -68,6 +68,22 @@ def test_nodeup_that_fails_when_the_machine_leaves_its_warm_pool_is_replaced() -
         assert worker.holds("grep mine /etc/written && test -e /etc/ran")
 
 
+def test_file_asset_takes_over_although_systemd_drops_a_request() -> None:
+    with Bed("fallback") as bed:
+        worker = Worker(bed, STAND_IN)
+        script, _ = build_file_assets(worker.publish(build_fake_release("touch /run/ours-ran")))
+        worker.machine.put(script["path"], script["content"])
+        # systemctl fails like this if systemd executes itself again during the request.
+        drop = "[ $1 = restart ] && rm /run/drop 2>/dev/null && echo Connection reset by peer && exit 1"
+        worker.machine.put("/usr/local/bin/systemctl", f'#!/bin/sh\n{drop}\nexec /bin/systemctl "$@"\n', mode=0o755)
+        worker.boot()
+        worker.wait_for("test -e /run/upstream-ran")
+
+        worker.machine.run(f"touch /run/drop; systemd-run -u kubelet sleep 99; bash {script['path']} take_over")
+
+        worker.wait_for("test -e /run/ours-ran -a ! -e /run/drop", within=60)
+
+
 def test_crashing_nodeup_is_replaced_although_the_installer_keeps_restarting_it() -> None:
     with Bed("fallback") as bed:
         worker = Worker(bed, BLOCKING_STAND_IN)
