@@ -70,4 +70,6 @@ def assert_nothing_is_left_behind(client: Workstation | KubernetesApi) -> None:
         )
         for item in client.get(path)["items"]
     ]
-    assert [name for name in names if name.startswith("node-agents-")] == ["node-agents-rollout"]
+    # protokube's binding for early pulls is permanent.
+    own = [name for name in names if name.startswith("node-agents-") and name != "node-agents-network-plugin-reader"]
+    assert own == ["node-agents-rollout"]
