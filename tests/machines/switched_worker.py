@@ -134,7 +134,11 @@ class Worker:
             within,
         )
         assert self.runs_upstream() != with_agents
-        assert self.holds("systemctl is-active protokube") == with_agents
+        if with_agents:
+            # If a library update restarts systemd during its start, a timer retries that step.
+            self.wait_for("systemctl is-active protokube", within)
+        else:
+            assert not self.holds("systemctl is-active protokube")
         assert self.holds("systemctl is-enabled protokube") == with_agents
 
     def assert_handed_over(self, reason: str, within: float = 300) -> None:
