@@ -21,8 +21,8 @@ from dataclasses import dataclass
 from functools import partial
 from importlib import import_module
 
-from agents.cli._builtin_commands import BUILTIN_COMMANDS, add_builtin_commands
-from agents.cli._conventions import add_option_aliases, move_json_output_last
+from agents.cli._internal.builtin_commands import BUILTIN_COMMANDS, add_builtin_commands
+from agents.cli._internal.conventions import add_option_aliases, move_json_output_last
 from agents.cli.options import add_common_options
 from agents.cli.parser import Parser, add_version_option, rewrite_help_command
 from agents.cli.runner import run_command, run_with_error_handling

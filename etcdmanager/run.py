@@ -39,11 +39,11 @@ from agents.service.ticks import sleep_until_tick
 from agents.stores.old_versions import prune_on_overwrite
 from agents.stores.protocol import Store
 from agents.values.backup_layout import CONTROL
-from etcdmanager.config._former_names import record_names
+from etcdmanager.config._internal.former_names import record_names
 from etcdmanager.config.identity import DataDirectoryLock, ManagerIdentity, read_or_create_identity
 from etcdmanager.config.spec import ManagerConfig, SeedPeer, format_endpoint, manager_unit_name
 from etcdmanager.config.wake_socket import wake_socket_path
-from etcdmanager.daemon.election._pace import choose_lock_client
+from etcdmanager.daemon.election._internal.pace import choose_lock_client
 from etcdmanager.daemon.election.elector import ElectionSetup, PeerGroup
 from etcdmanager.daemon.election.lease_exchange import LeaseExchange
 from etcdmanager.daemon.election.lock_record import MINORITY_DELAY, LockCandidate
@@ -58,8 +58,8 @@ from etcdmanager.daemon.leader.state.maintenance import MaintenancePolicy
 from etcdmanager.daemon.leader.state.observe import ClusterObserver
 from etcdmanager.daemon.leader.state.view import BackupPolicy
 from etcdmanager.daemon.leader.version_sweeper import is_superseded_by_overwrite, sweep_old_versions
-from etcdmanager.daemon.member._disk_monitor import DiskMonitor
-from etcdmanager.daemon.member._settings_restart import SettingsRestarter
+from etcdmanager.daemon.member._disk.monitor import DiskMonitor
+from etcdmanager.daemon.member._internal.settings_restart import SettingsRestarter
 from etcdmanager.daemon.member.authorization import LeaderTracker
 from etcdmanager.daemon.member.departed_peers import forget_departed_peers
 from etcdmanager.daemon.member.handlers import MemberHandlers

@@ -12,8 +12,8 @@ from collections.abc import Mapping
 from importlib import import_module
 from types import MappingProxyType
 
-from agents.cli._builtin_commands import BUILTIN_COMMANDS, add_builtin_commands
-from agents.cli._conventions import DRY_RUN, add_option_aliases, is_dry_run, move_json_output_last
+from agents.cli._internal.builtin_commands import BUILTIN_COMMANDS, add_builtin_commands
+from agents.cli._internal.conventions import DRY_RUN, add_option_aliases, is_dry_run, move_json_output_last
 from agents.cli.options import add_common_options
 from agents.cli.parser import Parser, add_version_option, rewrite_help_command
 from agents.cli.runner import run_command

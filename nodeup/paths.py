@@ -17,5 +17,3 @@ TOOLBOX_EXECUTABLE = f"{TOOLBOX_DIRECTORY}/kops/bin/nodeup"
 TOOLBOX_BOOT_CONFIG = f"{TOOLBOX_DIRECTORY}/kops/conf/kube_env.yaml"
 #: The name under which a rollout keeps the previous executable, next to the new one, while the new one is on trial.
 PREVIOUS_EXECUTABLE_NAME = ".nodeup.previous"
-#: The script that an instance group's spec installs. It replaces upstream's nodeup, and falls back to it.
-_FALLBACK_SCRIPT = "/etc/systemd/system/kops-configuration.service.d/node-agents.sh"

@@ -12,7 +12,7 @@ from datetime import timedelta
 
 from agents.errors import AgentError, ConflictError
 from agents.host.protocol import Host
-from agents.kube._node_daemon_sets import NAMESPACE, NETWORK_PLUGINS
+from agents.kube._internal.node_daemon_sets import NAMESPACE, NETWORK_PLUGINS
 from agents.kube.access import read_kubeconfig_access
 from agents.kube.api import KubeApi, PatchType
 from agents.service.daemon import Daemon

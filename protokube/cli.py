@@ -9,8 +9,8 @@ import argparse
 import sys
 from typing import TYPE_CHECKING
 
-from agents.cli._builtin_commands import add_builtin_commands
-from agents.cli._conventions import add_option_aliases, move_json_output_last
+from agents.cli._internal.builtin_commands import add_builtin_commands
+from agents.cli._internal.conventions import add_option_aliases, move_json_output_last
 from agents.cli.options import add_common_options, get_common_options
 from agents.cli.output import print_result
 from agents.cli.parser import Parser, add_version_option, rewrite_help_command

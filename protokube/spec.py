@@ -18,7 +18,7 @@ from datetime import timedelta
 from enum import Enum
 
 from agents.clouds.volume import VolumeQuery
-from agents.codec._settings_file import (
+from agents.codec._settings.reader import (
     Keys,
     Leaf,
     SettingsFile,

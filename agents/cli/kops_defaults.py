@@ -8,7 +8,7 @@ import threading
 from collections.abc import Mapping
 from pathlib import Path
 
-from agents.codec._key_suggestions import Key, suggest_key
+from agents.codec._settings.key_suggestions import Key, suggest_key
 from agents.codec.documents import as_list, as_mapping, as_str, load_yaml
 from agents.errors import SpecError
 from agents.host.user_files import read_user_file

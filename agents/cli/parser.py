@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from itertools import takewhile
 from typing import TYPE_CHECKING, NoReturn
 
-from agents.cli._conventions import (
+from agents.cli._internal.conventions import (
     explain_missing_option,
     get_reserved_output_options,
     has_dry_run,
@@ -40,7 +40,7 @@ class Parser(argparse.ArgumentParser):
     the `--yes` of a destructive subcommand when an option is added or renamed. The value of an option with the metavar
     DURATION is validated during parsing, before the subcommand starts.
 
-    The parser also accepts the spellings in `agents.cli._conventions`, such as `-o json` and `--dry-run`.
+    The parser also accepts the spellings in `agents.cli._internal.conventions`, such as `-o json` and `--dry-run`.
     """
 
     #: If True, unrecognized arguments are returned to the caller instead of causing a usage error.

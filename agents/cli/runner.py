@@ -27,7 +27,7 @@ from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from pathlib import Path
 
-from agents.cli._conventions import requests_json
+from agents.cli._internal.conventions import requests_json
 from agents.cli.options import CommonOptions, get_common_options
 from agents.cli.output import explain_output_errors, ignore_closed_pipe, print_error, silence_stdout
 from agents.errors import AccessError, AgentError

@@ -94,7 +94,7 @@ class AwsApi:
         """Return the cached client, or a new one if the keys have been renewed."""
         import boto3
 
-        from agents.clouds._aws_session import ConfiguredSession
+        from agents.clouds._botocore.session import ConfiguredSession
 
         config = aws_config.load_aws_config({**os.environ, **self._environment})
         identity = select_identity(config)

@@ -92,7 +92,7 @@ def _fetch(identity: Role | CredentialProcess | ConsoleLogin, config: AwsConfig)
     elif isinstance(identity, ConsoleLogin):
         keys = _read_login_cache(identity, config) or _renew_login(identity, config)
     else:
-        from agents.clouds._aws_roles import fetch_role_keys
+        from agents.clouds._botocore.roles import fetch_role_keys
 
         keys = fetch_role_keys(identity, config, partial(resolve_keys, config=config))
     return keys, keys.expires

@@ -14,9 +14,6 @@ from typing import Protocol, runtime_checkable
 from agents.clouds.volume import CloudVolume, VolumeListing, VolumeQuery
 from agents.errors import TransientError
 
-#: The code of the error for an autoscaling group that refers to a deleted launch template or version.
-_LAUNCH_TEMPLATE_MISSING = "launch-template-missing"
-
 
 class CloudApiError(TransientError):
     """A cloud API returned an error that may be temporary, such as throttling, a state conflict or a server error.
@@ -131,67 +128,4 @@ class AutoScaling(Protocol):
 
     def complete_lifecycle_action(self, *, group: str, hook: str, instance_id: str) -> bool:
         """Let an instance that is waiting in a lifecycle hook continue. Return False if it was not waiting."""
-        ...
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class _TargetHealth:
-    """One target of an AWS target group."""
-
-    instance: str
-    port: int
-    #: Such as "initial", "healthy", "unhealthy", "draining" or "unused".
-    state: str
-    #: A number, or "" if the API does not report it.
-    health_check_port: str = ""
-    #: Only the targets of a QUIC group have this ID, and cannot be registered without it.
-    quic_server_id: str = ""
-
-
-class _TargetGroups(Protocol):  # noqa: PYI046 - other folders use it
-    """Interface to the target groups of an AWS region, which are identified by their ARNs."""
-
-    def list_groups(self) -> list[str]:
-        """Return the groups through which a load balancer sends traffic to instances."""
-        ...
-
-    def list_targets(self, group: str) -> list[_TargetHealth]:
-        """Return the targets of a group. A deleted group has none."""
-        ...
-
-    def deregister(self, group: str, instance: str, port: int) -> None:
-        """Start to drain a target."""
-        ...
-
-    def register(self, group: str, instance: str, port: int, quic_server_id: str = "") -> None:
-        """Register a target, unless the group or the instance is gone."""
-        ...
-
-    def read_tags(self, group: str) -> dict[str, str]:
-        """Return the tags of a group."""
-        ...
-
-    def list_replacing_groups(self, cluster: str) -> set[str]:
-        """Return the groups whose health decides whether Auto Scaling terminates an instance of a cluster."""
-        ...
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class _LaunchTemplate:
-    """The version of a launch template that an autoscaling group uses."""
-
-    name: str
-    user_data: bytes
-    image: str
-
-
-class _LaunchTemplates(Protocol):  # noqa: PYI046 - other modules use it
-    """The calls with which a workstation checks what an autoscaling group launches."""
-
-    def fetch(self, group: str) -> _LaunchTemplate:
-        """Return the template version that an autoscaling group uses. Raise NotFoundError if there is none."""
-        ...
-
-    def fetch_image_architecture(self, image: str) -> str | None:
-        """Return "amd64" or "arm64", or None if the image cannot be launched."""
         ...

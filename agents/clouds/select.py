@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 
-from agents.clouds.protocol import AutoScaling, Ec2, Metadata, Volumes, _LaunchTemplates, _TargetGroups
+from agents.clouds.protocol import AutoScaling, Ec2, Metadata, Volumes
 from agents.errors import SpecError
 from agents.host.protocol import Host
 from agents.secret import Secret
@@ -139,22 +139,9 @@ def is_cloud_registry(cloud: str, host: str) -> bool:
 
 def fetch_aws_instance_groups(region: str, cluster: str, environment: Mapping[str, str]) -> dict[str, str]:
     """Return the instance group of each running instance of a cluster, by Node name."""
-    from agents.clouds._aws_instances import fetch_instance_groups
+    from agents.clouds._ec2.instances import fetch_instance_groups
 
     return fetch_instance_groups(region, cluster, environment)
-
-
-def _create_target_groups_client(region: str, environment: Mapping[str, str]) -> _TargetGroups:
-    """Return a client for the target groups of an AWS region, without making any request."""
-    from agents.clouds._aws_target_groups import AwsTargetGroups
-
-    return AwsTargetGroups(region, environment)
-
-
-def _create_launch_templates(region: str, environment: Mapping[str, str]) -> _LaunchTemplates:
-    from agents.clouds._aws_launch_templates import AwsLaunchTemplates
-
-    return AwsLaunchTemplates(region, environment)
 
 
 def _create_aws_metadata(environment: Mapping[str, str]) -> Metadata:

@@ -32,6 +32,7 @@ from datetime import datetime, timedelta
 from enum import Enum
 from typing import Generic, TypeVar
 
+from agents.codec._internal.keys import normalize_key
 from agents.codec.documents import as_base64, as_bool, as_int, as_int64, as_list, as_mapping, as_str, describe_value
 from agents.codec.fields import get_document_fields
 from agents.errors import InvariantError, SpecError
@@ -168,7 +169,7 @@ def _build_dataclass_reader(kind: type, *, proto3: bool) -> _Reader:
         problems = len(state.problems)
         prefix = f"{path}." if path else ""
         for key, inner in mapping.items():
-            field_reader = field_readers.get(key) or field_readers.get(_normalize_key(key))
+            field_reader = field_readers.get(key) or field_readers.get(normalize_key(key))
             if field_reader is None:
                 state.unknown.append(prefix + key)
             elif (
@@ -229,7 +230,7 @@ def _build_field_readers(kind: type, *, proto3: bool) -> Mapping[str, _FieldRead
                 plain=inner if custom_parser is None and inner in _PRIMITIVE_TYPES else None,
             )
         )
-    return {_normalize_key(field_reader.key): field_reader for field_reader in field_readers} | {
+    return {normalize_key(field_reader.key): field_reader for field_reader in field_readers} | {
         field_reader.key: field_reader for field_reader in field_readers
     }
 
@@ -293,10 +294,6 @@ _SCALARS: Mapping[object, Callable[..., object]] = {
     timedelta: _parse_duration,
 }
 _PROTO3_SCALARS: Mapping[object, Callable[..., object]] = {**_SCALARS, str: _parse_strict_str, int: as_int64}
-
-
-def _normalize_key(key: str) -> str:
-    return key.replace("_", "").lower()
 
 
 def _format_path(path: str) -> str:

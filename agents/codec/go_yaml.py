@@ -24,6 +24,7 @@ from decimal import Decimal
 
 import yaml
 
+from agents.codec._internal.yaml_tags import BOOL_TAG, FLOAT_TAG, INT_TAG, MAP_TAG
 from agents.codec.limits import MAX_DOCUMENT_VALUES, MAX_NESTING_DEPTH, MAX_TAG_DIRECTIVES, TOO_DEEP_MESSAGE
 from agents.values._counts import count_of
 
@@ -70,13 +71,9 @@ _TIMESTAMP = re.compile(
     re.ASCII,
 )
 
-_BOOL_TAG = "tag:yaml.org,2002:bool"
-_INT_TAG = "tag:yaml.org,2002:int"
-_FLOAT_TAG = "tag:yaml.org,2002:float"
 _NULL_TAG = "tag:yaml.org,2002:null"
 _STR_TAG = "tag:yaml.org,2002:str"
 _MERGE_TAG = "tag:yaml.org,2002:merge"
-_MAP_TAG = "tag:yaml.org,2002:map"
 _SEQ_TAG = "tag:yaml.org,2002:seq"
 _TIMESTAMP_TAG = "tag:yaml.org,2002:timestamp"
 
@@ -175,11 +172,11 @@ def _get_scalar_tag(value: Scalar) -> str:
         case None:
             return _NULL_TAG
         case bool():
-            return _BOOL_TAG
+            return BOOL_TAG
         case int():
-            return _INT_TAG
+            return INT_TAG
         case float():
-            return _FLOAT_TAG
+            return FLOAT_TAG
         case str():
             return _STR_TAG
 
@@ -203,7 +200,7 @@ def _resolve_node_tag(kind: type[yaml.Node], value: str | None, implicit: _Impli
     if kind is yaml.ScalarNode:
         plain = implicit[0] if isinstance(implicit, tuple) else implicit
         return _resolve_implicit_tag(value or "") if plain else _STR_TAG
-    return _SEQ_TAG if kind is yaml.SequenceNode else _MAP_TAG
+    return _SEQ_TAG if kind is yaml.SequenceNode else MAP_TAG
 
 
 class GoLoader(yaml.CSafeLoader):
@@ -258,7 +255,7 @@ class GoLoader(yaml.CSafeLoader):
             ConstructorError: If the text does not match its explicit tag, or JSON cannot represent the value.
         """
         value = parse_plain_scalar(str(node.value))
-        if isinstance(value, int) and not isinstance(value, bool) and node.tag == _FLOAT_TAG:
+        if isinstance(value, int) and not isinstance(value, bool) and node.tag == FLOAT_TAG:
             value = float(value)
         if _get_scalar_tag(value) != node.tag or (isinstance(value, float) and not math.isfinite(value)):
             expected = node.tag.rpartition(":")[2]
@@ -330,12 +327,12 @@ def _check_limits(depth: int, values: int, node: yaml.Node | None) -> None:
     raise yaml.constructor.ConstructorError(None, None, problem, node.start_mark if node else None)
 
 
-for _tag in (_NULL_TAG, _BOOL_TAG, _INT_TAG, _FLOAT_TAG):
+for _tag in (_NULL_TAG, BOOL_TAG, INT_TAG, FLOAT_TAG):
     GoLoader.add_constructor(_tag, GoLoader.construct_go_scalar)
 for _tag in (_STR_TAG, _TIMESTAMP_TAG):
     GoLoader.add_constructor(_tag, GoLoader.construct_go_string)
 GoLoader.add_constructor(_SEQ_TAG, GoLoader.construct_go_sequence)
-GoLoader.add_constructor(_MAP_TAG, GoLoader.construct_go_mapping)
+GoLoader.add_constructor(MAP_TAG, GoLoader.construct_go_mapping)
 
 
 class GoDumper(yaml.CSafeDumper):
@@ -369,9 +366,9 @@ class GoDumper(yaml.CSafeDumper):
         """Return the node for a float. Go converts through JSON, so 1000.0 is written as 1000."""
         whole = value.is_integer() and -(2.0**63) <= value < 2.0**64
         return (
-            self.represent_scalar(_INT_TAG, str(int(value)))
+            self.represent_scalar(INT_TAG, str(int(value)))
             if whole
-            else self.represent_scalar(_FLOAT_TAG, format_go_float(value))
+            else self.represent_scalar(FLOAT_TAG, format_go_float(value))
         )
 
 

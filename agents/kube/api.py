@@ -30,8 +30,8 @@ from agents.errors import (
     TransientError,
     VerificationError,
 )
-from agents.kube._connection import Connector, enable_keepalive, is_closed_by_peer
-from agents.kube._credentials import CredentialSource, SharedCredentials
+from agents.kube._client.connection import Connector, enable_keepalive, is_closed_by_peer
+from agents.kube._client.credentials import CredentialSource, SharedCredentials
 from agents.kube.access import KubeAccess
 from agents.net.http import HTTPConnection, HTTPException, HTTPResponse, IncompleteRead
 from agents.values.retry_after import parse_requested_delay
@@ -157,7 +157,7 @@ class KubeApi:
 
         The types are ADDED, MODIFIED, DELETED and BOOKMARK. Without `resource_version`, the watch starts with an ADDED
         event for each existing object. The watch occupies this client's connection, so use a clone for other requests.
-        `agents.kube._watch` continues a watch after its end.
+        `agents.kube._watch.loop` continues a watch after its end.
 
         Raises:
             WatchExpiredError: If `resource_version` is too old.

@@ -19,7 +19,7 @@ from datetime import datetime, timedelta
 
 from agents.codec.documents import as_list, as_mapping, as_str, load_json, load_yaml
 from agents.errors import AccessError, SpecError, none_on_error
-from agents.kube._kubeconfig import resolve_path
+from agents.kube._kubeconfig.merge import resolve_path
 from agents.kube.access import KubeAccess
 from agents.secret import Secret
 from agents.values.timestamps import parse_timestamp

@@ -16,7 +16,7 @@ from functools import lru_cache
 from pathlib import Path
 from urllib.parse import SplitResult, urlsplit
 
-from agents.net._system_roots import read_system_roots
+from agents.net._internal.system_roots import read_system_roots
 from agents.net.ca_bundle import find_system_ca_bundle
 from agents.net.http import HTTPConnection, HTTPException, HTTPSConnection
 from agents.net.proxies import ProxySettings, build_proxy_headers

@@ -73,14 +73,6 @@ def read_bucket_features(url: str, *, environment: Mapping[str, str], patience: 
     )
 
 
-def _read_s3_region(url: str, environment: Mapping[str, str]) -> str:
-    """Return the region of the bucket in an s3:// URL."""
-    from agents.stores.s3 import open_bucket
-    from agents.stores.s3_settings import S3Settings
-
-    return open_bucket(S3Settings.from_environment("s3", url.split("/")[2], environment)).region
-
-
 def _infer_conditional_writes(scheme: str, endpoint: str, is_versioned: bool | AgentError) -> bool | None:  # noqa: FBT001
     if scheme == "hos":
         return None if isinstance(is_versioned, AgentError) else not is_versioned

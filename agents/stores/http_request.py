@@ -10,7 +10,7 @@ from agents.errors import AccessError, AgentError, SpecError, TransientError
 from agents.net.connection_errors import make_connection_error
 from agents.net.exchange import EXCHANGE_ERRORS, WholeResponse, exchange
 from agents.net.proxies import ProxySettings
-from agents.stores._client_options import CONNECT_TIMEOUT
+from agents.stores._internal.client_options import CONNECT_TIMEOUT
 from agents.stores.protocol import REQUEST_TIMEOUT
 
 

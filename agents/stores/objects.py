@@ -27,8 +27,7 @@ from typing import TYPE_CHECKING
 
 from agents.errors import AccessError, AgentError, ConflictError, NotFoundError, SpecError, TransientError
 from agents.net.ca_bundle import get_certificate_hint
-from agents.stores._bucket_clients import BucketClients
-from agents.stores._chunks import (
+from agents.stores._buckets.chunks import (
     CHUNK_BYTES,
     MAX_CONCURRENT_PARTS,
     PART_BYTES,
@@ -36,7 +35,8 @@ from agents.stores._chunks import (
     limit_size,
     spool_to_temporary_file,
 )
-from agents.stores._object_listing import deduplicate_pages, skip_directory_markers
+from agents.stores._buckets.clients import BucketClients
+from agents.stores._buckets.listing import deduplicate_pages, skip_directory_markers
 from agents.stores.keys import check_key, check_prefix, join_key
 from agents.stores.obstore_errors import STORE_INVALID_NAME, convert_obstore_error, may_be_ceph_write_conflict
 from agents.stores.protocol import (

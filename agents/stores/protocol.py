@@ -17,8 +17,6 @@ from agents.errors import AccessError, TransientError
 
 #: Default timeout for a small request, for one part of an upload, and between two chunks of a download.
 REQUEST_TIMEOUT = timedelta(seconds=60)
-#: Timeout for requests on small objects that must not wait that long. An overloaded store may take 10 s per request.
-_SHORT_REQUEST_TIMEOUT = timedelta(seconds=15)
 
 #: Code of the TransientError for a full store (ENOSPC, an exceeded quota or status 507). Deleting data resolves it.
 STORE_FULL = "store-full"

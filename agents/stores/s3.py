@@ -18,9 +18,9 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from agents.stores._bucket_clients import BucketClients
-from agents.stores._client_options import CONNECT_TIMEOUT, build_retry_options, build_service_options
-from agents.stores._s3_credentials import build_credential_options
+from agents.stores._buckets.clients import BucketClients
+from agents.stores._credentials.s3 import build_credential_options
+from agents.stores._internal.client_options import CONNECT_TIMEOUT, build_retry_options, build_service_options
 from agents.stores.objects import ObjectStore
 from agents.stores.protocol import REQUEST_TIMEOUT
 from agents.stores.s3_regions import build_s3_endpoint, fetch_bucket_region
@@ -112,7 +112,7 @@ class _S3ClientFactory:
 
     def open_history(self, directory: str) -> StoreHistory:
         """Return the history of the objects whose names start with `directory`."""
-        from agents.stores._s3_history import S3History
+        from agents.stores._history.s3 import S3History
 
         return S3History(self.create_bucket_client(), directory)
 

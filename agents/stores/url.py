@@ -13,8 +13,6 @@ from agents.stores.settings import read_pattern_setting, split_bucket_and_prefix
 
 #: URL schemes that use the S3 API: AWS S3, DigitalOcean Spaces, Linode, Hetzner and Scaleway.
 S3_SCHEMES = ("s3", "do", "linode", "hos", "scw")
-#: URL schemes of the object storage services.
-_REMOTE_SCHEMES = frozenset({*S3_SCHEMES, "gs", "azureblob", "swift"})
 
 #: URL schemes that kops supports but that are not implemented here.
 UNIMPLEMENTED_SCHEMES = ("k8s", "vault")

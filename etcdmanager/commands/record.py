@@ -13,8 +13,8 @@ from agents.exit_codes import ExitCode
 from agents.values.durations import parse_human_duration
 from etcdmanager.commands.common.etcd_connection import add_connection_options, resolve_connection
 from etcdmanager.commands.common.target import add_store_options, parse_selection
-from etcdmanager.config._ignored_settings import UNENCRYPTED
-from etcdmanager.config._recorder_variables import check_recorder_environment
+from etcdmanager.config._internal.ignored_settings import UNENCRYPTED
+from etcdmanager.config._internal.recorder_variables import check_recorder_environment
 from etcdmanager.config.spec import DEFAULT_BACKUP_INTERVAL, DEFAULT_DAILY_RETENTION, DEFAULT_HOURLY_RETENTION
 from etcdmanager.config.variables import variable_for_flag
 from etcdmanager.daemon.recording.settings import RecorderSettings

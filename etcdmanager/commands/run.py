@@ -12,8 +12,8 @@ from agents.errors import SpecError
 from agents.exit_codes import ExitCode
 from agents.host.local import LocalHost
 from agents.service.logging_setup import configure_logging
-from etcdmanager.config._former_names import keep_former_names
-from etcdmanager.config._ignored_settings import UNENCRYPTED
+from etcdmanager.config._internal.former_names import keep_former_names
+from etcdmanager.config._internal.ignored_settings import UNENCRYPTED
 from etcdmanager.config.flags import (
     FLAGS,
     ManagerFlag,

@@ -24,13 +24,13 @@ from datetime import timedelta
 from enum import Enum
 from types import MappingProxyType
 
-from agents.codec._settings_file import Leaf, SettingWarning
+from agents.codec._settings.reader import Leaf, SettingWarning
 from agents.codec.decode import decode
 from agents.codec.documents import load_json
 from agents.errors import SpecError
 from agents.values.durations import parse_human_duration
-from etcdmanager.config._etcd_variables import describe_misspelled_etcd_variables
-from etcdmanager.config._ignored_settings import (
+from etcdmanager.config._internal.etcd_variables import describe_misspelled_etcd_variables
+from etcdmanager.config._internal.ignored_settings import (
     MANAGER_PREFIX,
     UNENCRYPTED,
     check_trailing_comments,
@@ -38,8 +38,8 @@ from etcdmanager.config._ignored_settings import (
     is_encryption_lost,
     suggest_variable,
 )
-from etcdmanager.config._manager_file import FileSettings, ManagerFile, read_manager_file
-from etcdmanager.config._peers import check_peer_ports, parse_peers
+from etcdmanager.config._internal.manager_file import FileSettings, ManagerFile, read_manager_file
+from etcdmanager.config._internal.peers import check_peer_ports, parse_peers
 from etcdmanager.config.go_flags import KLOG_BOOLEANS, KLOG_TEXTS, split_command_line
 from etcdmanager.config.metrics import default_metrics_listener
 from etcdmanager.config.spec import KeyKind, ManagerConfig, StaticConfig
@@ -299,7 +299,7 @@ FALLBACK_VARIABLES: Mapping[str, str] = MappingProxyType(
 #: Flags that cannot work without another flag.
 _PREREQUISITES = {"require-encryption": "backup-encryption-key-file", "backup-copy-keys": "backup-copy-store"}
 
-#: The flags that identify a member. See `etcdmanager.config._former_names`.
+#: The flags that identify a member. See `etcdmanager.config._internal.former_names`.
 _NAMES = ("id", "cluster-name", "dns-suffix", "data-dir")
 _NO_SETTINGS = FileSettings(flags={}, variables={})
 _NO_FILE = ManagerFile(typed=_NO_SETTINGS, former=_NO_SETTINGS, unknown_flags=(), warnings=())

@@ -120,11 +120,6 @@ def kops_cluster_from_url(backup_store: str) -> str:
     return parts[-4] if len(parts) >= 4 and parts[-3:-1] == ["backups", "etcd"] else ""
 
 
-def _kops_config_base_from_url(backup_store: str) -> str:
-    """Return the cluster's directory in a kops-style store URL, or "" for other URLs."""
-    return backup_store.rpartition(f"/{KOPS_STORES}/")[0] if kops_cluster_from_url(backup_store) else ""
-
-
 def manager_unit_name(cluster_name: str) -> str:
     """Return the name of a manager's systemd unit and status file, using kops' name for the cluster if it has one."""
     short = next((row.kops_name for row in KOPS_CLUSTERS if row.cluster_name == cluster_name), cluster_name)

@@ -18,7 +18,7 @@ import grpc
 import grpc.aio
 
 from agents.errors import DeadlineError, NotFoundError, TransientError
-from etcdmanager.etcd._stream_reader import read_in_groups
+from etcdmanager.etcd._internal.stream_reader import read_in_groups
 from etcdmanager.etcd.client import EtcdClient
 from etcdmanager.etcd.errors import classify_grpc_error
 from etcdmanager.etcd.proto import kv_pb2, rpc_pb2

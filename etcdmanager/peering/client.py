@@ -25,8 +25,9 @@ from google.protobuf.message_factory import GetMessageClass
 from agents.errors import AgentError, DeadlineError, InvariantError, NotFoundError
 from agents.net.grpc_services import build_stub, translate_channel_closed
 from etcdmanager.peering import messages as m
-from etcdmanager.peering._kept import KeepLatestRequest, KeptObjects
-from etcdmanager.peering.errors import UNIMPLEMENTED, _classify_keep_error, from_rpc_error
+from etcdmanager.peering._internal.keep_errors import classify_keep_error
+from etcdmanager.peering._internal.kept import KeepLatestRequest, KeptObjects
+from etcdmanager.peering.errors import UNIMPLEMENTED, from_rpc_error
 from etcdmanager.peering.leases import LeaseRequest, LeaseResponse
 from etcdmanager.peering.proto import manager_pb2
 from etcdmanager.peering.tls import PeerTls, build_channel_credentials, format_server_name
@@ -188,7 +189,7 @@ class PeerClient:
         try:
             response = await self._call_unary("KeepLatest", deadline, request, header=header)
         except AgentError as error:
-            raise _classify_keep_error(error) from error.__cause__
+            raise classify_keep_error(error) from error.__cause__
         return from_wire(KeptObjects, response)
 
     async def abort_restore(self, cluster_token: str, header: m.RequestHeader, *, deadline: timedelta) -> None:

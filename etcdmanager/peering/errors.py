@@ -12,7 +12,7 @@ import grpc
 import grpc.aio
 
 from agents import errors
-from etcdmanager.peering._kept import TIMEOUT_CODE, NoResultError
+from etcdmanager.peering._internal.metadata import get_text_metadata
 
 #: Mapping between error classes and status codes. In each direction, the first matching row is used.
 _STATUS_BY_ERROR: tuple[tuple[type[errors.AgentError], grpc.StatusCode], ...] = (
@@ -64,7 +64,7 @@ def from_rpc_error(error: grpc.aio.AioRpcError, *, peer: str, call: str) -> erro
     Upstream's plain errors (UNKNOWN) become `TransientError`. The status UNIMPLEMENTED becomes a `NotFoundError` with
     the code `UNIMPLEMENTED`.
     """
-    metadata = _get_text_metadata(error)
+    metadata = get_text_metadata(error)
     message = f"{call} at peer {peer}: {simplify_grpc_details(error.details() or error.code().name)}"
     hint = metadata.get(HINT_KEY, "")
     if error.code() is grpc.StatusCode.UNIMPLEMENTED:
@@ -87,30 +87,3 @@ def simplify_grpc_details(details: str) -> str:
             "check that both machines have the same etcd-manager-ca and the correct time"
         )
     return f"{address}: {cause}"
-
-
-def _classify_keep_error(error: errors.AgentError) -> errors.AgentError:
-    """Distinguish the ways in which a KeepLatest call ends without an error that the member has reported."""
-    cause = error.__cause__
-    if isinstance(cause, grpc.aio.AioRpcError):
-        if CODE_KEY in _get_text_metadata(cause) or error.code == UNIMPLEMENTED:
-            return error
-        if cause.code() is grpc.StatusCode.DEADLINE_EXCEEDED:
-            return errors.DeadlineError(str(error), code=TIMEOUT_CODE)
-        # gRPC sends this status for an exception that the handler did not catch, such as MemoryError.
-        if cause.code() is grpc.StatusCode.UNKNOWN:
-            return errors.InvariantError(str(error))
-    return NoResultError(str(error), code="connection-closed")
-
-
-def _get_text_metadata(error: grpc.aio.AioRpcError) -> dict[str, str]:
-    """Return the entries of the trailing metadata that have text values.
-
-    The type stubs declare an entry as a class that cannot be unpacked, but at run time it is a tuple.
-    """
-    metadata: dict[str, str] = {}
-    for entry in error.trailing_metadata() or ():
-        key, value = tuple(entry)  # type: ignore[arg-type, var-annotated]
-        if isinstance(value, str):
-            metadata[str(key)] = value
-    return metadata

@@ -6,7 +6,7 @@ from collections.abc import Callable, Collection, Sequence
 from typing import Protocol
 
 from etcdmanager.peering import messages as m
-from etcdmanager.peering._kept import KeepLatestRequest, KeptObjects
+from etcdmanager.peering._internal.kept import KeepLatestRequest, KeptObjects
 
 #: Callback that receives one progress update of a long-running operation.
 ProgressCallback = Callable[[m.OperationProgress], None]

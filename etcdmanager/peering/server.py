@@ -21,7 +21,7 @@ from google.protobuf.message import Message
 from agents.errors import AccessError, AgentError, TransientError
 from agents.net.grpc_services import build_service_handler
 from etcdmanager.peering import messages as m
-from etcdmanager.peering._kept import KeepLatestRequest
+from etcdmanager.peering._internal.kept import KeepLatestRequest
 from etcdmanager.peering.errors import build_trailing_metadata, error_to_status_code
 from etcdmanager.peering.gossip import Gossip
 from etcdmanager.peering.handlers import MemberRpcHandlers, ProgressCallback

@@ -18,7 +18,7 @@ from agents.host.archives import open_tar, translate_archive_errors
 from agents.net.connection_errors import make_connection_error
 from agents.net.http import HttpClient, HTTPError, HTTPException
 from agents.values.sizes import format_size
-from etcdmanager.etcd._disk_space import SpaceNeed, require_space
+from etcdmanager.etcd._internal.disk_space import SpaceNeed, require_space
 from etcdmanager.programs.releases import ETCD, Release, find_checksum, to_mirror_url
 
 log = logging.getLogger(__name__)

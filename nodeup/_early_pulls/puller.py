@@ -14,14 +14,15 @@ from agents.codec.versioned_json import load_versioned_json
 from agents.errors import AgentError
 from agents.host.protocol import Host
 from agents.host.reading import read_bytes_if_exists
-from agents.kube._node_daemon_sets import NAMESPACE
+from agents.kube._internal.node_daemon_sets import NAMESPACE
 from agents.kube.access import read_kubeconfig_access
 from agents.kube.api import Document, KubeApi
 from agents.secret import Secret
 from agents.waiting import delays_within, poll
 from nodeup._early_pulls.request import KUBELET_KUBECONFIG, REQUEST_KIND, REQUEST_PATH, PullRequest
-from nodeup.assets._containerd import pull_image
-from nodeup.assets.registry_access import RegistryAccess, _parse_docker_logins
+from nodeup.assets._internal.containerd import pull_image
+from nodeup.assets._internal.logins import parse_docker_logins
+from nodeup.assets.registry_access import RegistryAccess, RegistryLogin
 
 log = logging.getLogger(__name__)
 
@@ -56,7 +57,8 @@ def list_pod_images(daemon_set: Document) -> tuple[str, ...]:
 
 def _read_registry_access(host: Host, request: PullRequest, environment: Mapping[str, str]) -> RegistryAccess:
     content = read_bytes_if_exists(host, request.docker_config) if request.docker_config else None
-    logins = tuple(_parse_docker_logins(Secret(content), log.debug)) if content else ()
+    found = parse_docker_logins(Secret(content), log.debug) if content else ()
+    logins = tuple(RegistryLogin(**fields) for fields in found)
     return RegistryAccess(environment=environment, logins=logins, cloud=request.cloud)
 
 

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from agents.kube._node_daemon_sets import NETWORK_PLUGINS
+from agents.kube._internal.node_daemon_sets import NETWORK_PLUGINS
 from nodeup._early_pulls.request import KUBELET_KUBECONFIG, PullRequest
-from nodeup.engine._needs import Need, find_need
+from nodeup.engine._internal.needs import Need, find_need
 from nodeup.engine.graph import StepGraph
+from nodeup.planners._internal.docker_config import get_docker_config_path
 from nodeup.planners.components import resolve_image
 from nodeup.planners.context import PlanContext, Profile
-from nodeup.planners.secrets import _get_docker_config_path
 from nodeup.planners.warm_pool import is_in_warm_pool
 from nodeup.resources.asset import Asset
 from nodeup.resources.image import ImageArchive, PulledImage
@@ -30,7 +30,7 @@ def build_request(context: PlanContext) -> PullRequest | None:
     return PullRequest(
         images=tuple(filter(None, images)),
         daemon_set=next((name for plugin, name in NETWORK_PLUGINS.items() if spec.networking.has(plugin)), ""),
-        docker_config=_get_docker_config_path(context) if "dockerconfig" in spec.secrets else "",
+        docker_config=get_docker_config_path(context) if "dockerconfig" in spec.secrets else "",
         cloud=spec.boot.cloud.value,
     )
 

@@ -29,7 +29,7 @@ from agents.host.atomic import sync_directory
 from agents.host.os_errors import translate_os_errors
 from agents.values._counts import count_of
 from agents.values.sizes import format_size
-from nodeup._activity import report_transfer
+from nodeup._internal.activity import report_transfer
 from nodeup.assets.transport import OFFLINE, DownloadStream, DownloadTransport
 
 #: Time after which the next mirror is tried in parallel with a slow one. A healthy mirror starts sending within a

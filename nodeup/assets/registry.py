@@ -21,9 +21,9 @@ from typing import IO, TypeVar
 from agents.codec.documents import parse_json
 from agents.errors import AccessError, DeadlineError, NotFoundError, SpecError, TransientError, VerificationError
 from agents.net.http import HttpClient, HTTPError, HTTPException, HTTPResponse
-from nodeup._activity import report_transfer
-from nodeup.assets._dns_gap import send_despite_dns_gap
-from nodeup.assets._registry_trust import load_registry_trust
+from nodeup._internal.activity import report_transfer
+from nodeup.assets._internal.dns_gap import send_despite_dns_gap
+from nodeup.assets._internal.registry_trust import load_registry_trust
 from nodeup.assets.mirrors import ANY_REGISTRY, get_api_root
 from nodeup.assets.registry_access import RegistryAccess, RegistryLogin
 from nodeup.resources.image_names import normalize_image_name

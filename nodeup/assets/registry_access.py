@@ -17,10 +17,9 @@ from fnmatch import fnmatchcase
 from urllib.parse import urlsplit
 
 from agents.clouds.select import fetch_registry_password, is_cloud_registry
-from agents.codec.documents import as_mapping, parse_json
-from agents.errors import SpecError
 from agents.host.protocol import Host
 from agents.secret import Secret
+from nodeup.assets._internal.logins import DOCKER_HUB_ALIASES, build_login, parse_credentials, parse_docker_logins
 from nodeup.render.containerd_layout import parse_setting_path
 from nodeup.spec.node import NodeSpec
 
@@ -28,8 +27,6 @@ log = logging.getLogger(__name__)
 
 #: Callback that reports unusable credentials. It takes a format string and its arguments, like `log.warning`.
 Warn = Callable[..., None]
-#: Maps the Docker Hub host names that `docker login` writes to the name used in image references.
-_DOCKER_HUB_ALIASES = {"index.docker.io": "docker.io", "registry-1.docker.io": "docker.io"}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -88,9 +85,7 @@ class RegistryAccess:
         parts = urlsplit(base)
         host = parts.netloc
         repository = "/".join((*(name for name in parts.path.split("/") if name not in {"", "v2"}), repository))
-        return [
-            login for login in self.logins if _login_matches(login, _DOCKER_HUB_ALIASES.get(host, host), repository)
-        ]
+        return [login for login in self.logins if _login_matches(login, DOCKER_HUB_ALIASES.get(host, host), repository)]
 
 
 def build_registry_access(spec: NodeSpec, environment: Mapping[str, str], warn: Warn = log.warning) -> RegistryAccess:
@@ -103,40 +98,14 @@ def read_logins(spec: NodeSpec, warn: Warn = log.warning) -> tuple[RegistryLogin
 
     Credentials that cannot be parsed cause only a warning, because the node may not need them.
     """
-    return (*_parse_containerd_logins(spec, warn), *_parse_docker_logins(spec.secrets.get("dockerconfig"), warn))
+    docker_logins = parse_docker_logins(spec.secrets.get("dockerconfig"), warn)
+    return (*_parse_containerd_logins(spec, warn), *(RegistryLogin(**fields) for fields in docker_logins))
 
 
 def _login_matches(login: RegistryLogin, host: str, repository: str) -> bool:
     same_length = login.host.count(".") == host.count(".")
     path_matches = not login.path or repository == login.path or repository.startswith(f"{login.path}/")
     return same_length and path_matches and fnmatchcase(host, login.host)
-
-
-def _parse_docker_logins(secret: Secret | None, warn: Warn) -> Iterator[RegistryLogin]:
-    if secret is None:
-        return
-    try:
-        auths = as_mapping(parse_json(secret.reveal()), where="")["auths"]
-        pairs = {
-            address: _parse_credentials(as_mapping(entry, where=""))
-            for address, entry in as_mapping(auths, where="").items()
-        }
-    except (ValueError, KeyError, SpecError):
-        # The parse error is not logged, because it may quote the secret.
-        warn(
-            'ignoring invalid secret dockerconfig: expected the format that `docker login` writes, {"auths": '
-            '{"<registry>": {"auth": …}}}'
-        )
-        return
-    if without_password := [address for address, pair in pairs.items() if not pair]:
-        warn(
-            (
-                "the secret dockerconfig has no password for %s: `docker login` saved the password in a credential "
-                "store (credsStore) instead of the config file; recreate the secret from a file that has an auth field"
-            ),
-            ", ".join(without_password),
-        )
-    yield from (_build_login(address, pair) for address, pair in pairs.items() if pair)
 
 
 def _parse_containerd_logins(spec: NodeSpec, warn: Warn) -> Iterator[RegistryLogin]:
@@ -149,7 +118,7 @@ def _parse_containerd_logins(spec: NodeSpec, warn: Warn) -> Iterator[RegistryLog
                 continue
     for host, entry in auth_by_host.items():
         try:
-            pair = _parse_credentials(entry)
+            pair = parse_credentials(entry)
         except ValueError:
             warn(
                 (
@@ -160,7 +129,7 @@ def _parse_containerd_logins(spec: NodeSpec, warn: Warn) -> Iterator[RegistryLog
             )
             continue
         if pair:
-            yield replace(_build_login(host, pair), is_containerd_setting=True)
+            yield RegistryLogin(**build_login(host, pair), is_containerd_setting=True)
 
 
 def _split_config_key(key: str) -> tuple[str, ...]:
@@ -172,33 +141,3 @@ def _split_config_key(key: str) -> tuple[str, ...]:
         return parse_setting_path(key)
     except ValueError:
         return ()
-
-
-def _build_login(address: str, pair: bytes) -> RegistryLogin:
-    """Build a login from a registry address in the format that `docker login` writes.
-
-    Examples are "registry.example.com/team" and "https://index.docker.io/v1/".
-    """
-    host, _, path = address.strip().removeprefix("https://").removeprefix("http://").partition("/")
-    names = [name for name in path.split("/") if name not in {"", "v1", "v2"}]
-    return RegistryLogin(
-        host=_DOCKER_HUB_ALIASES.get(host.lower(), host.lower()), path="/".join(names), pair=Secret(pair)
-    )
-
-
-def _parse_credentials(entry: Mapping[str, object]) -> bytes:
-    """Return "username:password" from an auth entry, or b"" if the entry has another kind of token.
-
-    Raises:
-        ValueError: If `auth` is not the base64 encoding of "username:password".
-    """
-    if not entry.get("auth"):
-        return (
-            f"{entry['username']}:{entry['password']}".encode()
-            if entry.get("username") and entry.get("password")
-            else b""
-        )
-    pair = base64.b64decode("".join(str(entry["auth"]).split()), validate=True)
-    if b":" not in pair:
-        raise ValueError("auth is not in the format username:password")
-    return pair

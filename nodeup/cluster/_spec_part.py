@@ -18,8 +18,8 @@ from urllib.parse import quote, unquote
 
 from agents.clouds.aws_partitions import get_partition_domain
 from agents.errors import SpecError
+from nodeup._internal.fallback import FALLBACK_SCRIPT
 from nodeup.data import read_data_file
-from nodeup.paths import _FALLBACK_SCRIPT
 from nodeup.spec.section import Section
 
 USER_DATA = "additionalUserData"
@@ -100,16 +100,16 @@ def build_user_data_item(script: str) -> SpecItem:
 
 def build_file_assets(script: str) -> tuple[SpecItem, ...]:
     """Return the items of `fileAssets` that run the script."""
-    drop_in = f"[Service]\nExecStartPre=-/bin/bash {_FALLBACK_SCRIPT} take_over\n"
+    drop_in = f"[Service]\nExecStartPre=-/bin/bash {FALLBACK_SCRIPT} take_over\n"
     return (
-        {"name": "node-agents", "path": _FALLBACK_SCRIPT, "content": script},
+        {"name": "node-agents", "path": FALLBACK_SCRIPT, "content": script},
         {"name": "node-agents-kubelet", "path": _KUBELET_DROP_IN, "content": drop_in},
     )
 
 
 def is_part(item: Section) -> bool:
     """Return True if an item is the script of any release, even one that has lost its comments to `kops edit`."""
-    is_named = item.text("name") == _PART_NAME or item.text("path") == _FALLBACK_SCRIPT
+    is_named = item.text("name") == _PART_NAME or item.text("path") == FALLBACK_SCRIPT
     return is_named or _HEADING.search(item.text("content")) is not None
 
 
@@ -179,7 +179,7 @@ def _find_defect(spec: Section, field: str, item: Section) -> str:
         return "its content is incomplete or was changed"
     if field == FILE_ASSETS:
         paths = {asset.text("path") for asset in spec.sections(FILE_ASSETS)}
-        missing = sorted({_FALLBACK_SCRIPT, _KUBELET_DROP_IN} - paths)
+        missing = sorted({FALLBACK_SCRIPT, _KUBELET_DROP_IN} - paths)
         return f"the file asset for {missing[0]} is missing" if missing else ""
     if item.text("type") != _PART_TYPE:
         return f"its type is not {_PART_TYPE}"

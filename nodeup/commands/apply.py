@@ -1,6 +1,6 @@
 """The `nodeup apply` subcommand, which configures the machine to match its specification and checks the result.
 
-Start reading at `_apply_node`. Its steps are in `_apply_steps`.
+Start reading at `_apply_node`. Its steps are in `_apply.steps`.
 """
 
 from __future__ import annotations
@@ -12,9 +12,9 @@ from typing import TYPE_CHECKING
 
 from agents.cli.options import get_common_options
 from agents.exit_codes import ExitCode
-from nodeup.commands._apply_request import ApplyRequest
+from nodeup.commands._apply.request import ApplyRequest
+from nodeup.commands._internal.changes_output import print_changes
 from nodeup.commands.options import add_plan_options, build_session_options
-from nodeup.commands.result import _print_changes
 from nodeup.paths import STATE_DIRECTORY
 
 if TYPE_CHECKING:
@@ -44,7 +44,7 @@ def _apply_node(request: ApplyRequest) -> ExitCode:
         AgentError: If the last attempt fails or --max-time has passed. With --rollback-on-failure, the run first tries
             to restore the files and units that it changed.
     """
-    from nodeup.commands._apply_steps import Applier, require_root_and_valid_options
+    from nodeup.commands._apply.steps import Applier, require_root_and_valid_options
 
     require_root_and_valid_options(request)
     applier = Applier(request)
@@ -54,13 +54,13 @@ def _apply_node(request: ApplyRequest) -> ExitCode:
         applier.remove_old_nodeup_copies()
         applier.lower_cpu_priority_if_service()
         applier.approve_state_store_config_if_requested()
-        # Each attempt loads the configuration, plans and converges: see `_apply_once` in nodeup/run/attempt.py.
+        # Each attempt loads the configuration, plans and converges: see nodeup/run/_internal/apply_once.py.
         result = applier.converge_with_retries(lock)
     if result is None:
         return ExitCode.INTERRUPTED
     applier.schedule_retry_of_failed_steps(result)
     applier.fail_manual_run_if_incomplete(result)
-    _print_changes(request.output, result)
+    print_changes(request.output, result)
     return ExitCode.OK
 
 
@@ -138,7 +138,7 @@ def _prepare_keys_at_first_boot() -> AbstractContextManager[None]:
     """Start generating keys if systemd runs nodeup on a new machine. Call this before the slow imports."""
     if "INVOCATION_ID" not in os.environ or os.path.exists(STATE_DIRECTORY):  # noqa: PTH110 - does not raise
         return nullcontext()
-    from nodeup._spare_keys import generate_spare_keys
+    from nodeup._internal.spare_keys import generate_spare_keys
 
     return generate_spare_keys()
 
@@ -146,7 +146,7 @@ def _prepare_keys_at_first_boot() -> AbstractContextManager[None]:
 def _retry_pending_steps(options: SessionOptions) -> ExitCode:
     from agents.clock import SystemClock
     from agents.service.signals import stop_on_signals
-    from nodeup.commands._retry import retry_pending_steps
+    from nodeup.commands._apply.retry import retry_pending_steps
     from nodeup.session.options import open_host
 
     retry_pending_steps(open_host(options), SystemClock(), options, stop_on_signals())

@@ -18,7 +18,7 @@ from nodeup.cluster.preflight.report import Verdict
 from nodeup.cluster.preflight.restore_test import RestoreTest
 
 if TYPE_CHECKING:
-    from nodeup.cluster.preflight._release import OfferedRelease
+    from nodeup.cluster.preflight._inputs.release import OfferedRelease
 
 _EXIT_CODES = {
     Verdict.BLOCKED: ExitCode.REFUSED,
@@ -67,7 +67,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
 
 def run(arguments: argparse.Namespace) -> ExitCode:
     """Print the verdicts, and return the exit code of the worst one."""
-    from nodeup.cluster.preflight._nodes import list_cluster_nodes, list_storage_classes
+    from nodeup.cluster.preflight._inputs.nodes import list_cluster_nodes, list_storage_classes
     from nodeup.cluster.preflight.check import Preflight
     from nodeup.cluster.preflight.text import format_report, format_summary
 
@@ -131,7 +131,7 @@ def _select_restore_test(arguments: argparse.Namespace) -> RestoreTest | None:
 
 def _inspect_release(url: str | None, key_file: str | None) -> OfferedRelease | None:
     from agents.pki.signatures import read_public_key
-    from nodeup.cluster.preflight._release import inspect_release
+    from nodeup.cluster.preflight._inputs.release import inspect_release
 
     if url is None and key_file is not None:
         raise SpecError("--public-key verifies a release of the agents, so it needs --agents URL", code="usage")

@@ -5,8 +5,8 @@ from __future__ import annotations
 import argparse
 from typing import TYPE_CHECKING
 
-from agents.cli.options import CommonOptions, get_common_options
-from agents.cli.output import print_result
+from agents.cli.options import get_common_options
+from nodeup.commands._internal.changes_output import print_changes
 
 if TYPE_CHECKING:
     from nodeup.engine.converge import ConvergeResult
@@ -14,18 +14,4 @@ if TYPE_CHECKING:
 
 def show_result(arguments: argparse.Namespace, result: ConvergeResult, left_out: tuple[str, ...] = ()) -> None:
     """Print the changes that were made. As in upstream, the last line is "success"."""
-    _print_changes(get_common_options(arguments), result, left_out)
-
-
-def _print_changes(output: CommonOptions, result: ConvergeResult, left_out: tuple[str, ...] = ()) -> None:
-    from nodeup.engine.report import build_result_document, format_result_lines
-
-    lines = list(format_result_lines(result))
-    lines += [f"not rendered: {', '.join(left_out)}"] if left_out else []
-    # Upstream prints "success" last, and scripts wait for that word in the console output.
-    print_result(
-        output,
-        "NodeRun",
-        {**build_result_document(result), "leftOut": list(left_out)},
-        "\n".join([*lines, "success"]),
-    )
+    print_changes(get_common_options(arguments), result, left_out)

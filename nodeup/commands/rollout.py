@@ -8,17 +8,13 @@ from __future__ import annotations
 
 import argparse
 import os
-from typing import TYPE_CHECKING
 
 from agents.cli.confirm import add_confirmation_options
 from agents.cli.options import add_common_options, require_nonempty
 from agents.errors import AccessError, SpecError
 from agents.exit_codes import ExitCode
 from agents.kube.options import add_kubeconfig_option
-
-if TYPE_CHECKING:
-    from nodeup.commands._cluster_options import ClusterSelection
-    from nodeup.commands.rollout_control import _ControlRequest
+from nodeup.commands._rollout.control import show_or_control
 
 _DETACH_HELP = "return at once instead of following the rollout"
 
@@ -36,9 +32,9 @@ def run(arguments: argparse.Namespace) -> ExitCode:
         case "execute":
             return _execute()
         case _:
-            from nodeup.commands.rollout_control import _parse_control_request
+            from nodeup.commands._rollout.request import parse_control_request
 
-            return _show_or_control(_parse_control_request(arguments))
+            return show_or_control(parse_control_request(arguments))
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
@@ -177,24 +173,6 @@ def _reject_conflicting_options(arguments: argparse.Namespace) -> None:
         raise SpecError("--window and --reboot-if-needed apply only to a new rollout", code="usage")
     if arguments.reboot_if_needed and (arguments.reboot or arguments.agents):
         raise SpecError("--reboot-if-needed cannot be used with --reboot or --agents", code="usage")
-
-
-def _show_or_control(request: _ControlRequest) -> ExitCode:
-    from nodeup.commands.rollout_control import _control
-
-    with request.cluster.add_cluster_options_to_hints():
-        if request.action == "status":
-            _warn_about_agents(request.cluster)
-        return _control(request)
-
-
-def _warn_about_agents(cluster: ClusterSelection) -> None:
-    from agents.clock import SystemClock
-    from nodeup.cluster.rollout.coordinator.node_cache import list_nodes
-    from nodeup.commands._agent_warnings import warn_about_agents
-
-    with cluster.open_api() as api:
-        warn_about_agents(list_nodes(api), SystemClock().now(), state=cluster.state)
 
 
 def _coordinate(node_name: str) -> ExitCode:

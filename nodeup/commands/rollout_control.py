@@ -1,75 +1,9 @@
-"""The `nodeup rollout` subcommands status, pause, resume and abort."""
+"""Check that a rollout belongs to the cluster that the user has named."""
 
 from __future__ import annotations
 
-import argparse
-from dataclasses import dataclass
-from typing import Literal
-
-from agents.cli.kops_defaults import announce_context_cluster
-from agents.cli.options import CommonOptions, get_common_options
-from agents.clock import Clock, SystemClock
 from agents.errors import RefusedError
-from agents.exit_codes import ExitCode
-from agents.kube.api import KubeApi
-from nodeup.cluster.rollout.client.record import require_rollout, update_rollout
-from nodeup.cluster.rollout.coordinator import transitions
-from nodeup.cluster.rollout.coordinator.cleanup import force_abort
 from nodeup.cluster.rollout.objects.record import Rollout
-from nodeup.cluster.rollout.objects.store import StoredRollout
-from nodeup.commands._cluster_options import ClusterSelection, parse_cluster_selection
-from nodeup.commands._rollout_monitor import RolloutMonitor, choose_exit_code
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class _ControlRequest:
-    """An action on the current or most recent rollout."""
-
-    action: Literal["status", "pause", "resume", "abort"]
-    cluster: ClusterSelection
-    output: CommonOptions
-    watch: bool = False
-    force: bool = False
-    detach: bool = False
-
-
-def _control(request: _ControlRequest) -> ExitCode:
-    """Run status, pause, resume or abort. Raise NotFoundError if the cluster never had a rollout."""
-    clock = SystemClock()
-    named = request.cluster.get_named_cluster()
-    with request.cluster.open_api() as api:
-        stored = require_rollout(api)
-        verify_cluster_name(named, stored.rollout)
-        if not named and not request.output.json:
-            announce_context_cluster(stored.rollout.cluster)
-        monitor = RolloutMonitor(request.cluster, request.output, api, clock)
-        match request.action:
-            case "status":
-                return _show_status(request, monitor, stored)
-            case "pause":
-                monitor.print_status(update_rollout(api, clock, transitions.pause).rollout)
-            case "resume":
-                resume = transitions.force_resume if request.force else transitions.resume
-                return monitor.await_end(update_rollout(api, clock, resume), detach=request.detach)
-            case "abort":
-                _abort(request, monitor, api, clock)
-    return ExitCode.OK
-
-
-def _show_status(request: _ControlRequest, monitor: RolloutMonitor, stored: StoredRollout) -> ExitCode:
-    if request.watch:
-        return choose_exit_code(monitor.follow(stored))
-    monitor.print_status(stored.rollout)
-    return choose_exit_code(stored.rollout)
-
-
-def _abort(request: _ControlRequest, monitor: RolloutMonitor, api: KubeApi, clock: Clock) -> None:
-    if request.force:
-        monitor.print_status(force_abort(api, clock))
-    elif request.detach:
-        monitor.print_status(update_rollout(api, clock, transitions.abort).rollout)
-    else:
-        monitor.follow(update_rollout(api, clock, transitions.abort))
 
 
 def verify_cluster_name(expected: str, rollout: Rollout) -> None:
@@ -80,16 +14,3 @@ def verify_cluster_name(expected: str, rollout: Rollout) -> None:
             code="cluster-name",
             hint="check --name, --cluster or KOPS_CLUSTER_NAME, and select the cluster with --kubeconfig or --context",
         )
-
-
-def _parse_control_request(arguments: argparse.Namespace) -> _ControlRequest:
-    # Each subcommand has only some of the switches.
-    given = vars(arguments)
-    return _ControlRequest(
-        action=arguments.what,
-        cluster=parse_cluster_selection(arguments),
-        output=get_common_options(arguments),
-        watch=bool(given.get("watch")),
-        force=bool(given.get("force")),
-        detach=bool(given.get("detach")),
-    )

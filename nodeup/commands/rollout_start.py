@@ -1,49 +1,24 @@
-"""`nodeup rollout` without a subcommand, which shows the plan of a rollout and starts it after a confirmation.
-
-Start reading at `_roll_out`. The rules that make the plan are in `nodeup.cluster.rollout.client`.
-"""
+"""Turn the arguments of `nodeup rollout` without a subcommand into the request that `_rollout.start` executes."""
 
 from __future__ import annotations
 
 import argparse
-import os
 import shlex
-import sys
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass
 
-from agents.cli.confirm import CommandPlan, ConfirmationMode, prompt_for_confirmation
-from agents.cli.kops_defaults import announce_context_cluster, default_state_store
-from agents.cli.options import CommonOptions
-from agents.cli.output import print_result
-from agents.clock import Clock, SystemClock
-from agents.codec.encode import encode
-from agents.errors import AgentError, BusyError, SpecError, none_on_error
+from agents.clock import SystemClock
+from agents.errors import SpecError
 from agents.exit_codes import ExitCode
-from agents.host.local import LocalHost
-from agents.kube.api import KubeApi
 from agents.pki.signatures import PublicKey, read_public_key
-from nodeup.cluster.removal.identity import require_named_cluster
-from nodeup.cluster.rollout.client._draft import Draft, TargetCluster, draft_rollout
-from nodeup.cluster.rollout.client._proposal import Proposal, collect_previews_and_plan, start_proposal
-from nodeup.cluster.rollout.client._request import RolloutRequest
-from nodeup.cluster.rollout.client._unsealed_groups import allow_unsealed, find_unsealed_groups, warn_about_unsealed
-from nodeup.cluster.rollout.client.plan import find_refusal
-from nodeup.cluster.rollout.client.plan_text import format_plan
-from nodeup.cluster.rollout.client.record import can_be_replaced
-from nodeup.cluster.rollout.client.selection import resolve_cluster_name
-from nodeup.cluster.rollout.coordinator.node_cache import list_nodes
-from nodeup.cluster.rollout.objects.record import Rollout
-from nodeup.cluster.rollout.objects.store import StoredRollout, read_rollout
+from nodeup.cluster.rollout.client._start.request import RolloutRequest
 from nodeup.cluster.rollout.objects.window import parse_window
-from nodeup.commands._cluster_options import ClusterSelection, Confirmation, parse_cluster_selection, parse_confirmation
-from nodeup.commands._rollout_monitor import RolloutMonitor
-from nodeup.commands.machine_conf import read_unit_environment, read_unit_options
-from nodeup.commands.rollout_control import verify_cluster_name
-from nodeup.load import load_boot_config
+from nodeup.commands._internal.cluster_options import (
+    parse_cluster_selection,
+    parse_confirmation,
+)
+from nodeup.commands._rollout.start import StartRequest, roll_out
+from nodeup.commands._rollout.state_store import find_cluster_directory
 
-#: The ConfigBase of a machine that `kops toolbox enroll` set up. It is a copy that kops never updates.
-_ENROLLED_CONFIG_BASE = "file:///etc/kubernetes/kops/config"
 #: The options that decide what a rollout does. The command that confirms a plan repeats them.
 _REPEATED_OPTIONS = (
     "--allow-downgrade",
@@ -61,163 +36,17 @@ _REPEATED_OPTIONS = (
 )
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class _StartRequest:
-    """A rollout to plan, and how to confirm and follow it."""
-
-    selection: ClusterSelection
-    options: RolloutRequest
-    confirmation: Confirmation
-    #: True to return as soon as the rollout has started.
-    detach: bool = False
-
-    @property
-    def output(self) -> CommonOptions:
-        return self.confirmation.output
-
-    @property
-    def is_unattended(self) -> bool:
-        """True for --reboot-if-needed, which usually runs from a timer."""
-        return self.options.reboot_if_needed
-
-
 def plan_and_start(arguments: argparse.Namespace) -> ExitCode:
     """Show the plan or start the rollout. If another rollout is unfinished, show its status instead."""
-    return _roll_out(_parse_request(arguments))
-
-
-def _roll_out(request: _StartRequest) -> ExitCode:
-    """Plan a rollout, start it once it is confirmed, and follow it to its end.
-
-    Planning applies no configuration. It writes the new configurations to the Kubernetes API, so that a sample of each
-    group's nodes can report what they would change, or rehearse a downgrade. A node that rehearses may pin its current
-    configuration for the next boot. After the start, a coordinator on the control plane drives the rollout, even if
-    this process exits. The exit code is FINDING if an unfinished rollout is only shown, or if the cluster still differs
-    from the state store after the rollout.
-
-    Raises:
-        BusyError: If the request is to start a rollout while another one is unfinished.
-        RefusedError: If the plan is unsafe, differs from the one that --revision approves, or is not confirmed.
-        AgentError: If a failed node or an unhealthy cluster stops the rollout. A node that fails before it has
-            committed the change tries to roll back. All nodes that have committed it keep it.
-    """
-    clock = SystemClock()
-    with request.selection.add_cluster_options_to_hints(), request.selection.open_api() as api:
-        previous = read_rollout(api)
-        if previous and not can_be_replaced(previous.rollout, is_unattended=request.is_unattended):
-            return _show_unfinished_or_refuse(request, api, clock, previous.rollout)
-        cluster = _identify_cluster(request, api, previous)
-        draft = draft_rollout(api, clock, cluster, request.options)
-        draft = _confirm_unencrypted_secrets(request, draft)
-        proposal = collect_previews_and_plan(api, clock, draft, request.options)
-        exit_code = _show_refuse_or_confirm(request, proposal)
-        if exit_code is None:  # The operator has confirmed the plan.
-            rollout = start_proposal(api, clock, proposal, replaces=previous)
-            monitor = RolloutMonitor(request.selection, request.output, api, clock)
-            exit_code = monitor.await_end(rollout, detach=request.detach)
-    if exit_code is ExitCode.OK and proposal.leaves_work_undone:
-        return ExitCode.FINDING
-    return exit_code
-
-
-def _show_unfinished_or_refuse(request: _StartRequest, api: KubeApi, clock: Clock, rollout: Rollout) -> ExitCode:
-    """Print the status of the rollout that blocks a new one. Raise BusyError if the request was to start one."""
-    verify_cluster_name(request.selection.get_named_cluster(), rollout)
-    RolloutMonitor(request.selection, request.output, api, clock).print_status(rollout)
-    if request.confirmation.yes and not request.confirmation.plan:
-        raise BusyError(
-            f"cannot start a rollout: rollout {rollout.id} is not finished",
-            code="rollout-in-progress",
-            hint="follow it with nodeup rollout status --watch, or end it with nodeup rollout abort",
-        )
-    return ExitCode.FINDING
-
-
-def _identify_cluster(request: _StartRequest, api: KubeApi, previous: StoredRollout | None) -> TargetCluster:
-    """Find the cluster's name and state store, and check that the kubeconfig leads to that cluster."""
-    named = request.selection.get_named_cluster()
-    nodes = list_nodes(api)
-    name = resolve_cluster_name(named, nodes)
-    if not named and not request.output.json:
-        announce_context_cluster(name)
-    # Reject --yes without --cluster before any node is asked.
-    request.confirmation.require_cluster(name)
-    environment = read_unit_environment(LocalHost(), os.environ)
-    cluster = TargetCluster(
-        name=name,
-        source=locate_cluster(request.selection.state, name, environment),
-        environment=environment,
-        last_rollout=previous.rollout if previous else None,
-    )
-    if all(node.applied is None for node in nodes):
-        context = request.selection.get_context_cluster()
-        require_named_cluster(api, name, context_cluster=context, state=cluster.state_store, environment=environment)
-    return cluster
-
-
-def _confirm_unencrypted_secrets(request: _StartRequest, draft: Draft) -> Draft:
-    """Warn about the groups that old agents need unencrypted, and allow that unless the command only plans."""
-    unsealed = find_unsealed_groups(draft)
-    if unsealed is None:
-        return draft
-    mode = request.confirmation.get_mode(draft.cluster.name)
-    if mode is ConfirmationMode.PLAN:
-        return warn_about_unsealed(draft, unsealed)
-    sys.stderr.write(f"warning: {unsealed.warning}\n")
-    if mode is ConfirmationMode.ASK:
-        # The previews already carry the secrets, so the confirmation of the plan would come too late.
-        prompt_for_confirmation(draft.cluster.name)
-    return allow_unsealed(draft, unsealed)
-
-
-def _show_refuse_or_confirm(request: _StartRequest, proposal: Proposal) -> ExitCode | None:
-    """Show the plan, and return an exit code unless the operator approves it. Raise the error of a refused plan."""
-    plan = _describe_plan(request, proposal)
-    if plan.refused is not None:
-        # The error alone would not show the details that the operator needs.
-        print_result(request.output, plan.kind, plan.document, f"{plan.text}\nNothing has been changed.")
-        sys.stdout.flush()
-        raise plan.refused
-    code = request.confirmation.show_plan_or_confirm(proposal.cluster.name, plan)
-    if code is None and request.confirmation.yes and not request.output.json:
-        sys.stdout.write(f"{plan.text}\n")
-    return code
-
-
-def _describe_plan(request: _StartRequest, proposal: Proposal) -> CommandPlan:
-    plan = proposal.plan
-    refusal = find_refusal(plan)
-    is_partial = proposal.survey.selected != proposal.survey.nodes
-    cluster = proposal.cluster
-    text = format_plan(plan, source=cluster.source, stopped=cluster.stopped_rollout, is_partial=is_partial)
-    document = {"cluster": cluster.name, "revision": proposal.digest, **encode(plan)}
-    return CommandPlan(
-        kind="RolloutPlan",
-        document=document | {"refused": None if refusal is None else str(refusal)},
-        text=f"{text}\n",
-        refused=refusal,
-        is_empty=not plan.rollout.groups,
-        confirm_options=("--revision", proposal.digest, *request.options.repeated_options),
-    )
+    return roll_out(_parse_request(arguments))
 
 
 def locate_cluster(option: str, cluster: str, environment: Mapping[str, str]) -> str:
-    """Return the URL of the cluster's directory in the state store. A node's own store precedes ~/.kops.yaml."""
-    if state := (option or environment.get("KOPS_STATE_STORE", "")).strip():
-        return f"{state.rstrip('/')}/{cluster}"
-    boot = none_on_error(AgentError, lambda: load_boot_config(read_unit_options(LocalHost()).conf, environment))
-    if boot and boot.cluster_name == cluster and boot.config_base.rstrip("/") not in {"", _ENROLLED_CONFIG_BASE}:
-        return boot.config_base.rstrip("/")
-    if state := default_state_store(environment):
-        return f"{state}/{cluster}"
-    raise SpecError(
-        "cannot find the state store",
-        code="usage",
-        hint="use --state URL or KOPS_STATE_STORE, or set kops_state_store in ~/.kops.yaml, as with kops",
-    )
+    """Return the URL of the cluster's directory in the state store."""
+    return find_cluster_directory(option, cluster, environment)
 
 
-def _parse_request(arguments: argparse.Namespace) -> _StartRequest:
+def _parse_request(arguments: argparse.Namespace) -> StartRequest:
     options = RolloutRequest(
         instance_groups=tuple(arguments.instance_group),
         reboot=arguments.reboot,
@@ -235,7 +64,7 @@ def _parse_request(arguments: argparse.Namespace) -> _StartRequest:
         revision=arguments.revision or "",
         repeated_options=tuple(repeat_options(arguments, _REPEATED_OPTIONS)),
     )
-    return _StartRequest(
+    return StartRequest(
         selection=parse_cluster_selection(arguments),
         options=options,
         confirmation=parse_confirmation(arguments),

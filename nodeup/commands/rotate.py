@@ -11,10 +11,10 @@ from agents.errors import SpecError
 from agents.exit_codes import ExitCode
 from agents.kube.options import add_kubeconfig_option
 from agents.values.durations import parse_human_duration
-from nodeup.commands._cluster_options import parse_cluster_selection, parse_confirmation
+from nodeup.commands._internal.cluster_options import parse_cluster_selection, parse_confirmation
 
 if TYPE_CHECKING:
-    from nodeup.commands._rotate_request import RotateRequest
+    from nodeup.commands._rotate.request import RotateRequest
 
 _KEYSET_ACTIONS = ("start", "promote", "complete", "abort", "repair")
 _ENCRYPTION_ACTIONS = ("start", "abort", "reinstate")
@@ -70,17 +70,17 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     """Show the keys, or rotate the selected ones."""
     _reject_invalid_arguments(arguments)
     if arguments.keys is None:
-        from nodeup.commands._rotate_status import show_keys
+        from nodeup.commands._rotate.status import show_keys
 
         return show_keys(parse_cluster_selection(arguments), get_common_options(arguments))
-    from nodeup.commands._rotate_keys import rotate_keys
+    from nodeup.commands._rotate.keys import rotate_keys
 
     return rotate_keys(_parse_request(arguments))
 
 
 def _parse_request(arguments: argparse.Namespace) -> RotateRequest:
     from nodeup.cluster.rotation.clients import ClientOptions
-    from nodeup.commands._rotate_request import RotateRequest
+    from nodeup.commands._rotate.request import RotateRequest
     from nodeup.commands.rollout_start import repeat_options
 
     return RotateRequest(

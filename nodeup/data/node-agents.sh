@@ -128,7 +128,7 @@ prepare() {
 }
 
 # Fail if nodeup crashes three times, or if its time runs out. nodeup sets the remaining time whenever it makes progress
-# or waits for something that upstream would wait for too (nodeup/status/_grace.py). No time passes while the kubelet's
+# or waits for something that upstream would wait for too (nodeup/status/_internal/grace.py). No time passes while the kubelet's
 # start waits for a hook. In a warm pool, nodeup ends without starting the kubelet. It vetoes a handover if upstream
 # would destroy data. An installer that waits restarts the unit itself, which resets NRestarts.
 supervise() {

@@ -23,12 +23,12 @@ from enum import Enum
 
 from agents.errors import AgentError, InvariantError, TransientError
 from agents.host.protocol import Host
-from nodeup._activity import awaiting_program
-from nodeup.engine._needs import Need, list_needs
-from nodeup.engine._optional_wait import POLL_INTERVAL, OptionalWait
+from nodeup._internal.activity import awaiting_program
+from nodeup.engine._internal.needs import Need, is_hook, list_needs
+from nodeup.engine._internal.optional_wait import POLL_INTERVAL, OptionalWait
 from nodeup.engine.diff import ResourceDiff, diff_resource, format_field_value
 from nodeup.engine.edits import Overwrite, find_overwrites
-from nodeup.engine.graph import FOLLOWED_RULES, Step, StepDependency, StepGraph, _is_hook
+from nodeup.engine.graph import FOLLOWED_RULES, Step, StepDependency, StepGraph
 from nodeup.engine.hook_edits import (
     adopt_hooks,
     assign_hooks,
@@ -39,8 +39,8 @@ from nodeup.engine.hook_edits import (
     request_hook_runs,
     write_files_before_hooks,
 )
-from nodeup.resources._follow_up import FollowUpError
-from nodeup.resources._unit_jobs import await_queued_runtime
+from nodeup.resources._internal.follow_up import FollowUpError
+from nodeup.resources._units.jobs import await_queued_runtime
 from nodeup.resources.asset import Asset
 from nodeup.resources.certificate import BootstrapCertificates, Certificate
 from nodeup.resources.cloud import LifecycleCompletion
@@ -283,7 +283,7 @@ class _GraphExecution:
     def _is_hook_locked_out(self) -> bool:
         """Return True if a hook waits for a package, and the package database is locked."""
         is_installing = any(self._lanes[step.id] is ConcurrencyLane.PACKAGES for step in self._running.values())
-        is_awaited = is_installing and any(map(_is_hook, self._waiting.values()))
+        is_awaited = is_installing and any(map(is_hook, self._waiting.values()))
         return is_awaited and find_lock_holder(self._host, (*DPKG_LOCKS, *RPM_LOCKS)) is not None
 
     def _list_awaited(self, step: Step, *, includes_optional: bool) -> set[str]:
@@ -359,7 +359,7 @@ class _GraphExecution:
         if not failure.may_stay_pending or dependency.rule in FOLLOWED_RULES:
             return True
         # As with upstream, an instance does not enter service if one of the operator's hooks cannot be installed.
-        return isinstance(step, LifecycleCompletion) and _is_hook(self._graph.get_step(dependency.on))
+        return isinstance(step, LifecycleCompletion) and is_hook(self._graph.get_step(dependency.on))
 
     def _apply(self, step: Step, overwrites: Sequence[Overwrite]) -> StepOutcome:
         try:

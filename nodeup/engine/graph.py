@@ -17,7 +17,7 @@ from itertools import product
 
 from agents.errors import InvariantError
 from agents.paths import canonical_path
-from nodeup.engine._needs import Need, find_need
+from nodeup.engine._internal.needs import Need, find_need, is_hook
 from nodeup.paths import MANIFESTS
 from nodeup.resources.archive import ArchiveMembers
 from nodeup.resources.asset import Asset
@@ -144,7 +144,7 @@ def _collect_dependencies(step: Step, step_index: _StepIndex) -> tuple[StepDepen
         StepDependency(
             on=earlier,
             rule=rule,
-            must_succeed=isinstance(step, LifecycleCompletion) or not _is_hook(step_index.by_id[earlier]),
+            must_succeed=isinstance(step, LifecycleCompletion) or not is_hook(step_index.by_id[earlier]),
         )
         for earlier, rule in sorted(rule_by_dependency.items())
     )
@@ -285,7 +285,7 @@ def _units_after_other_units(step: Step, step_index: _StepIndex) -> Iterator[str
             yield from (
                 name
                 for name in step_index.ids_by_kind(Unit)
-                if name.endswith(".mount") and not _is_hook(step_index.by_id[name])
+                if name.endswith(".mount") and not is_hook(step_index.by_id[name])
             )
         if step.triggered_unit and not step.is_hook:
             # systemd refuses to start a timer until the unit that the timer triggers exists.
@@ -513,10 +513,6 @@ def _build_steps(resources: Sequence[AnyResource], assets: Sequence[Asset]) -> t
         ),
         *other_steps,
     )
-
-
-def _is_hook(step: Step) -> bool:
-    return isinstance(step, Unit) and step.is_hook
 
 
 def _restarts_networkd(step: Step) -> bool:

@@ -11,7 +11,7 @@ the files that hooks may have edited, because a hook that runs can edit any of t
     anything else                                             kept        none runs; reported until the next boot
 
 A service that is crashing gets its planned files in any case. Otherwise, a change that waits for the next boot holds
-back the changes that depend on it (see `_deferred_changes`). If files are rewritten, the order is:
+back the changes that depend on it (see `_internal.deferred_changes`). If files are rewritten, the order is:
 
     rewrite the files ──► start the hooks ──► wait for them ──► restart a service if its files now differ
 """
@@ -29,11 +29,11 @@ from agents.errors import AgentError, none_on_error
 from agents.host.protocol import FileKind, Host
 from agents.host.reading import read_bytes_if_exists
 from agents.paths import CONTAINERD_CONFIG
-from nodeup.engine._deferred_changes import defer_dependent_changes
+from nodeup.engine._internal.deferred_changes import defer_dependent_changes
 from nodeup.engine.edits import EditOrigin, Overwrite
 from nodeup.engine.graph import Step, StepDependency, StepGraph
 from nodeup.engine.ownership import may_come_from_archive
-from nodeup.resources._unit_jobs import GRACE, Obstacle, await_systemd
+from nodeup.resources._units.jobs import GRACE, Obstacle, await_systemd
 from nodeup.resources.archive import ArchiveMembers
 from nodeup.resources.content import LiteralContent
 from nodeup.resources.file import MAX_DIFF_BYTES, File

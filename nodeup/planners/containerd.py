@@ -17,7 +17,7 @@ from agents.values.versions import Version
 from nodeup.assets.mirrors import ANY_REGISTRY, find_mirror_problems, get_api_root, is_api_root, mirrors_by_registry
 from nodeup.data import read_data_file
 from nodeup.facts.machine_identity import BOOT_ID
-from nodeup.planners._operator_text import is_mentioned_by_operator
+from nodeup.planners._internal.operator_text import is_mentioned_by_operator
 from nodeup.planners.context import PlanContext, Profile
 from nodeup.planners.gvisor import is_gvisor_enabled
 from nodeup.planners.parts import build_running_unit, literal_content, plan_archive_extraction

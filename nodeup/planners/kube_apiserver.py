@@ -9,7 +9,7 @@ from agents.codec.documents import as_list, as_mapping, load_yaml
 from agents.errors import NotFoundError
 from agents.secret import Secret
 from nodeup.paths import MANIFESTS
-from nodeup.planners._anonymous_health import HealthAccess, open_health_endpoints
+from nodeup.planners._internal.anonymous_health import HealthAccess, open_health_endpoints
 from nodeup.planners.api_server_authn import AUTHN_CONFIG, plan_authn, uses_authn_webhook
 from nodeup.planners.authentication_config import find_superseded_defaults
 from nodeup.planners.certificates import build_client_certificate, build_server_certificate, plan_certificate_files

@@ -13,7 +13,7 @@ from agents.codec.documents import dump_yaml
 from agents.errors import SpecError
 from nodeup.facts.facts import AzureFacts, OtherCloudFacts
 from nodeup.facts.instance_types import get_instance_type, is_max_pods_derived_from_addresses, uses_cilium_eni
-from nodeup.planners._older_kubelet import list_older_kubelet_flags
+from nodeup.planners._internal.older_kubelet import list_older_kubelet_flags
 from nodeup.planners.certificates import (
     KUBELET,
     bootstrap_output,

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from agents.host.distribution import DistributionFamily
-from nodeup.planners._operator_text import is_mentioned_by_operator
+from nodeup.planners._internal.operator_text import is_mentioned_by_operator
 from nodeup.planners.context import PlanContext, Profile
 from nodeup.planners.parts import literal_content
 from nodeup.resources.file import File

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from nodeup.planners.context import PlanContext, Profile
+from nodeup.planners._internal.docker_config import get_docker_config_path
+from nodeup.planners.context import PlanContext
 from nodeup.planners.keys import build_ca_bundle_file
 from nodeup.resources.content import SecretLiteral
 from nodeup.resources.file import File
@@ -17,12 +18,4 @@ def plan_secrets(context: PlanContext) -> Iterator[AnyResource]:
     yield build_ca_bundle_file(context, CLUSTER_CA, f"{context.srv_directory}/ca.crt", mode=0o600)
     docker = context.spec.secrets.get("dockerconfig")
     if docker is not None:
-        yield File(path=_get_docker_config_path(context), content=SecretLiteral(docker), mode=0o600)
-
-
-def _get_docker_config_path(context: PlanContext) -> str:
-    if context.is_container_os and context.profile is Profile.NATIVE:
-        # /root is read-only there. kubelet also reads config.json from its root directory.
-        return f"{context.spec.kubelet.text('rootDir') or '/var/lib/kubelet'}/config.json"
-    # Upstream writes to the relative path "root/.docker", which depends on its working directory.
-    return "/root/.docker/config.json"
+        yield File(path=get_docker_config_path(context), content=SecretLiteral(docker), mode=0o600)

@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from nodeup.data import read_data_file
-from nodeup.planners._operator_text import is_mentioned_by_operator
+from nodeup.planners._internal.operator_text import is_mentioned_by_operator
 from nodeup.planners.context import PlanContext, Profile
 from nodeup.planners.kernel_modules import MODULES_FILE
 from nodeup.planners.parts import literal_content
-from nodeup.resources._kernel_parameters import LOAD_SYSCTLS
+from nodeup.resources._internal.kernel_parameters import LOAD_SYSCTLS
 from nodeup.resources.file import File
 from nodeup.resources.kinds import AnyResource
 from nodeup.spec.boot import CloudProvider

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 
-from nodeup.planners._needrestart import plan_needrestart
+from nodeup.planners._internal.needrestart import plan_needrestart
 from nodeup.planners.azure import plan_azure
 from nodeup.planners.bootstrap_client import plan_bootstrap_client
 from nodeup.planners.channels import plan_channels

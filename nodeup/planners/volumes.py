@@ -12,7 +12,7 @@ from dataclasses import replace
 
 from agents.errors import SpecError
 from nodeup.paths import STATE_DIRECTORY
-from nodeup.planners._volume_layout import is_reserved, list_kept_paths
+from nodeup.planners._internal.volume_layout import is_reserved, list_kept_paths
 from nodeup.planners.certificates import KUBELET
 from nodeup.planners.context import PlanContext, Profile
 from nodeup.planners.parts import literal_content

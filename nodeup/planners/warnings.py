@@ -11,7 +11,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
 from agents.paths import canonical_path
-from nodeup.planners._volume_layout import find_reserved_paths
+from nodeup.planners._internal.volume_layout import find_reserved_paths
 from nodeup.planners.authentication_config import find_authentication_conflicts
 from nodeup.planners.capacity import find_capacity_problems
 from nodeup.planners.containerd import find_containerd_problems

@@ -11,8 +11,8 @@ from datetime import timedelta
 from agents.errors import DeadlineError, NotFoundError, RefusedError, SpecError
 from agents.host.protocol import FileKind, FileStat, Host
 from agents.values._counts import count_of
-from nodeup.resources._follow_up import FollowUpError
-from nodeup.resources._kernel_parameters import LOAD_SYSCTLS, save_and_restore_parameters
+from nodeup.resources._internal.follow_up import FollowUpError
+from nodeup.resources._internal.kernel_parameters import LOAD_SYSCTLS, save_and_restore_parameters
 from nodeup.resources.content import ActualContent, Content, FromAsset, FromResource, LiteralContent, SecretLiteral
 from nodeup.resources.protocol import RunContext
 

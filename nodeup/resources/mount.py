@@ -15,16 +15,16 @@ from agents.host.disk_data import UNRELIABLE_SIGNATURE, find_data
 from agents.host.protocol import Host
 from agents.host.reading import read_bytes_if_exists, read_text_if_exists
 from agents.values.etcd_mounts import is_etcd_mount_point
-from nodeup._activity import awaiting_program
-from nodeup.resources import _volume_format
-from nodeup.resources._kept_paths import mount_keeping, resolve_path, select_paths_below
+from nodeup._internal.activity import awaiting_program
+from nodeup.resources._volumes import format as volume_format
+from nodeup.resources._volumes.kept_paths import mount_keeping, resolve_path, select_paths_below
 from nodeup.resources.disk_pin import find_pinned_device, read_filesystem_uuid, read_pinned_uuid, write_uuid_drop_in
 from nodeup.resources.protocol import RunContext
 
 log = logging.getLogger(__name__)
 
 MOUNT_DEADLINE = timedelta(minutes=1)
-FORMAT_DEADLINE = _volume_format.FORMAT_TIMEOUT
+FORMAT_DEADLINE = volume_format.FORMAT_TIMEOUT
 _FLAGS = ("exec", "noexec", "suid", "nosuid", "dev", "nodev", "ro", "rw")
 #: One lock for each disk. Steps run in parallel, and several volumes may be on one disk, even under different names.
 _DISK_LOCKS: dict[tuple[int, int] | str, threading.Lock] = {}
@@ -100,7 +100,7 @@ class FormattedVolume:
     pin: str = ""
     #: The device and the `pin` of each other pinned volume, which may be on the same disk.
     other_pins: tuple[tuple[str, str], ...] = ()
-    #: The paths below the mount point that stay visible (see `nodeup.resources._kept_paths`).
+    #: The paths below the mount point that stay visible (see `nodeup.resources._volumes.kept_paths`).
     kept: tuple[str, ...] = ()
 
     @property
@@ -167,8 +167,8 @@ class FormattedVolume:
     def _mount_or_repair(self, host: Host, device: str, path: str) -> None:
         """Make the automatic repairs that upstream makes before every mount, and mount the file system."""
         options = ["-o", ",".join(self.mount_options)] if self.mount_options else []
-        is_repairable = self.filesystem in _volume_format.EXT_FILESYSTEMS and "ro" not in self.mount_options
-        if is_repairable and not _volume_format.is_in_use(host, device):
+        is_repairable = self.filesystem in volume_format.EXT_FILESYSTEMS and "ro" not in self.mount_options
+        if is_repairable and not volume_format.is_in_use(host, device):
             # The kernel mounts a file system that is marked as having errors. The mount reports what fsck cannot fix.
             with suppress(AgentError), awaiting_program(f"fsck {device}", FORMAT_DEADLINE):
                 log.info(
@@ -192,8 +192,8 @@ class FormattedVolume:
         is_in_journal = context.is_pending(record) or context.is_pending(f"{self.id} formats disk {serial or device}")
         signatures = _probe_signatures(host, device)
         reliable = signatures - {UNRELIABLE_SIGNATURE}
-        is_unfinished = _volume_format.is_unfinished_format(
-            _volume_format.read_head(host, device), has_signature=bool(reliable), is_in_journal=is_in_journal
+        is_unfinished = volume_format.is_unfinished_format(
+            volume_format.read_head(host, device), has_signature=bool(reliable), is_in_journal=is_in_journal
         )
         if reliable and not is_unfinished:
             self._refuse_other_content(device, reliable)
@@ -204,10 +204,10 @@ class FormattedVolume:
             # Do this first, or the new file system would look like the wrong disk after a crash.
             _remove_pins(host, context, self._list_lost_pins(host, device))
             context.begin(record, f"mkfs of {device}")
-            _volume_format.format_disk(
+            volume_format.format_disk(
                 host, device, self.filesystem, self.format_options, has_signature=bool(signatures)
             )
-        _volume_format.remove_marker(host, device)
+        volume_format.remove_marker(host, device)
         context.end(record)
 
     def _list_lost_pins(self, host: Host, device: str) -> list[str]:
@@ -221,8 +221,8 @@ class FormattedVolume:
 
     def _refuse_other_content(self, device: str, signatures: set[str]) -> None:
         # One driver mounts ext2, ext3 and ext4, and itself rejects features that the requested type lacks.
-        is_ext = self.filesystem in _volume_format.EXT_FILESYSTEMS
-        mountable = _volume_format.EXT_FILESYSTEMS if is_ext else {self.filesystem}
+        is_ext = self.filesystem in volume_format.EXT_FILESYSTEMS
+        mountable = volume_format.EXT_FILESYSTEMS if is_ext else {self.filesystem}
         if self.filesystem != "auto" and not signatures & mountable:
             raise self._build_not_blank_error(device, " and ".join(sorted(signatures)))
 

@@ -1,7 +1,7 @@
 """The resource for a systemd unit, covering its unit file, enablement, run state and restarts.
 
-The need for a restart is derived from state and not from an event (see `_unit_records`). `_unit_start` starts the unit,
-and `_unit_state` interprets what systemd reports.
+The need for a restart is derived from state and not from an event (see `_units.records`). `_units.start` starts the
+unit, and `_units.state` interprets what systemd reports.
 """
 
 from __future__ import annotations
@@ -15,8 +15,8 @@ from functools import partial
 from agents.errors import TransientError
 from agents.host.protocol import Host
 from agents.values._counts import count_of
-from nodeup.resources._unit_jobs import read_job_queue
-from nodeup.resources._unit_records import (
+from nodeup.resources._units.jobs import read_job_queue
+from nodeup.resources._units.records import (
     RAN_MARKER_DIRECTORY,
     STAMP_DIRECTORY,
     clear_start_records,
@@ -32,8 +32,8 @@ from nodeup.resources._unit_records import (
     was_started_by_upstream,
     write_input_digests,
 )
-from nodeup.resources._unit_start import await_start, format_log_suffix, queue_start, start_unit, stop_unit
-from nodeup.resources._unit_state import (
+from nodeup.resources._units.start import await_start, format_log_suffix, queue_start, start_unit, stop_unit
+from nodeup.resources._units.state import (
     awaits_condition,
     has_job,
     is_busy,

@@ -57,7 +57,8 @@ def renew_certificates(renewal: CertificateRenewalRequest, options: SessionOptio
     Raises:
         BusyError: If another nodeup run holds the lock.
     """
-    from nodeup.run.attempt import _apply_once, _AttemptRequest, create_recorder
+    from nodeup.run._internal.apply_once import AttemptRequest, apply_once
+    from nodeup.run.attempt import create_recorder
     from nodeup.run.edited_files import find_node_overwrites
     from nodeup.run.hold import refuse_if_hold_file_exists
     from nodeup.run.loop import select_primary_error
@@ -98,14 +99,14 @@ def renew_certificates(renewal: CertificateRenewalRequest, options: SessionOptio
                 _invalidate_stored_certificate(host, name, keep_key=renewal.keep_keys)
             return chosen
 
-        attempt = _AttemptRequest(
+        attempt = AttemptRequest(
             options=options,
             progress=progress,
             stopping=threading.Event(),
             recorder=create_recorder(host, clock, "certs renew"),
             select_steps=choose,
         )
-        result = _apply_once(attempt)
+        result = apply_once(attempt)
         if not result.is_complete:
             error = select_primary_error(result)
             progress.report_failure(error)

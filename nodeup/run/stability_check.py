@@ -15,7 +15,7 @@ from agents.errors import AgentError
 from agents.host.protocol import Host
 from nodeup.engine.converge import ConvergeResult, StepStatus
 from nodeup.engine.graph import StepGraph
-from nodeup.resources._unit_jobs import read_job_queue
+from nodeup.resources._units.jobs import read_job_queue
 from nodeup.resources.readiness import find_readiness_endpoint, find_startup_complete_endpoint
 from nodeup.resources.systemctl import ACTIVE_SINCE, INVOCATION, STARTED, show_many_units
 from nodeup.resources.unit import Unit, has_job, is_running, parse_restart_count, read_restart_count_at_start

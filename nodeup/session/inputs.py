@@ -7,7 +7,7 @@ from dataclasses import replace
 
 from agents.clock import Clock
 from agents.host.protocol import Host
-from nodeup._takeover import query_facts, read_worker_config, request_worker_config
+from nodeup._internal.takeover import query_facts, read_worker_config, request_worker_config
 from nodeup.approval import ConfigSource
 from nodeup.bootstrap.messages import NodeConfig
 from nodeup.bootstrap.state import CONFIG_COPY

@@ -41,14 +41,14 @@ from nodeup.resources.container_restart import ContainerRestarts
 from nodeup.resources.kinds import AnyResource
 from nodeup.resources.revert import FileRevert, UnitRevert
 from nodeup.run_context import EngineContext
-from nodeup.session._etcd_address import check_etcd_address_ready
-from nodeup.session._volume_facts import add_volume_facts
-from nodeup.session._warnings import report_plan_warnings, warn_about_missing_files, warn_if_addons_not_applied
+from nodeup.session._internal.etcd_address import check_etcd_address_ready
+from nodeup.session._internal.volume_facts import add_volume_facts
+from nodeup.session._internal.warnings import report_plan_warnings, warn_about_missing_files, warn_if_addons_not_applied
 from nodeup.session.bootstrap_client import OnWait, create_bootstrap_client
 from nodeup.session.inputs import choose_worker_config_source, load_facts, open_bundle_and_config_source
 from nodeup.session.model import NodeSession
 from nodeup.session.options import SessionOptions, open_host, select_host_for_facts
-from nodeup.spec._suggestions import suggest_for_ignored_setting
+from nodeup.spec._internal.suggestions import suggest_for_ignored_setting
 from nodeup.spec.node import NodeSpec
 
 log = logging.getLogger(__name__)

@@ -22,13 +22,13 @@ from agents.host.protocol import Host
 from agents.host.reading import read_text_if_exists
 from agents.service.status import AgentStatus, WaitingEntry, read_status, write_status
 from agents.values.timestamps import format_timestamp
-from nodeup._activity import set_observer
+from nodeup._internal.activity import set_observer
+from nodeup._internal.fallback import FALLBACK_SCRIPT
 from nodeup.bootstrap.failure import BootstrapFailure
 from nodeup.engine.converge import ConvergeResult, StepOutcome, StepStatus
 from nodeup.engine.report import build_timeline, format_result_summary
 from nodeup.facts.machine_identity import read_boot_id
-from nodeup.paths import _FALLBACK_SCRIPT
-from nodeup.status._grace import GracePeriod
+from nodeup.status._internal.grace import GracePeriod
 from nodeup.status.latest import LAST_RUN
 
 log = logging.getLogger(__name__)
@@ -55,7 +55,7 @@ class ProgressReporter:
         self._clock = clock
         self._consoles = () if console is None else (console, *_find_other_serial_consoles(host))
         #: Only nodeup's own unit has a console, and only that unit can be handed to upstream's nodeup.
-        self._grace = GracePeriod(host, clock) if console and host.stat(_FALLBACK_SCRIPT) else None
+        self._grace = GracePeriod(host, clock) if console and host.stat(FALLBACK_SCRIPT) else None
         set_observer(self._grace)
         self._boot_id = read_boot_id(host)
         self._lock = threading.Lock()

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 
-from agents.kube._grace_period import KEEP_DELETED_FOR, check_period, get_annotations, get_setting
+from agents.kube._internal.grace_period import KEEP_DELETED_FOR, check_period, get_annotations, get_setting
 from agents.kube.api import Document
 from protokube._grace_period.volume import Volume
 from protokube.addons.managed_fields import FIELD_MANAGER, adopt_managed_fields

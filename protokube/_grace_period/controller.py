@@ -17,8 +17,8 @@ from threading import Event
 from agents.clock import Clock
 from agents.errors import AgentError, ConflictError, NotFoundError
 from agents.host.protocol import Host
-from agents.kube._grace_period import CLASSES_PATH, PROTECTED, STATE_LABEL, VOLUMES_PATH, WAITING, get_setting
-from agents.kube._watch import Watch
+from agents.kube._internal.grace_period import CLASSES_PATH, PROTECTED, STATE_LABEL, VOLUMES_PATH, WAITING, get_setting
+from agents.kube._watch.loop import Watch
 from agents.kube.access import read_kubeconfig_access
 from agents.kube.api import ApiServerUnreachableError, Document, KubeApi, PatchType, ThrottledError
 from agents.kube.lease import KubeLease
@@ -30,7 +30,7 @@ from protokube._grace_period.notices import ORPHANS_NAME, Notices
 from protokube._grace_period.rules import ClusterView, Pause
 from protokube._grace_period.volume import Volume, parse_volume
 from protokube.renewal.controller import KUBECONFIG
-from protokube.restores._revisions import is_restore
+from protokube.restores._internal.revisions import is_restore
 
 log = logging.getLogger(__name__)
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 
-from agents.kube._grace_period import VOLUMES_PATH
+from agents.kube._internal.grace_period import VOLUMES_PATH
 from agents.kube.api import KubeApi
 from protokube._grace_period.claims import Claims
 from protokube._grace_period.notices import Notices

@@ -9,7 +9,7 @@ from datetime import timedelta
 from agents.codec.documents import as_mapping
 from agents.errors import AgentError
 from agents.host.protocol import Host
-from agents.kube._grace_period import ERASE_AFTER, STATE_LABEL, VOLUMES_PATH, WAITING
+from agents.kube._internal.grace_period import ERASE_AFTER, STATE_LABEL, VOLUMES_PATH, WAITING
 from agents.kube.access import read_kubeconfig_access
 from agents.kube.api import KubeApi
 from protokube._grace_period.volume import parse_volume

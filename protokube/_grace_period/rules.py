@@ -19,7 +19,7 @@ from datetime import datetime, timedelta
 from typing import assert_never
 
 from agents.errors import SpecError
-from agents.kube._grace_period import (
+from agents.kube._internal.grace_period import (
     COUNTDOWN,
     ERASE_AFTER,
     HELD_PREFIX,
@@ -37,7 +37,7 @@ from agents.kube._grace_period import (
 from agents.kube.api import Document
 from agents.values.timestamps import format_timestamp
 from protokube._grace_period.volume import Countdown, Volume, format_countdown
-from protokube.restores._revisions import is_restore
+from protokube.restores._internal.revisions import is_restore
 
 #: A change of leader loses the time since the last saved countdown, which delays the erasure by at most this much.
 _MAX_SAVE_INTERVAL_SECONDS = 3600

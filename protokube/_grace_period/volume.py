@@ -11,7 +11,7 @@ from agents.codec.decode import decode
 from agents.codec.documents import load_json
 from agents.codec.encode import encode
 from agents.errors import SpecError
-from agents.kube._grace_period import (
+from agents.kube._internal.grace_period import (
     COUNTDOWN,
     ERASE_AFTER,
     KEEP_DELETED_FOR,

@@ -10,13 +10,11 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime
 
-from agents.values.names import format_names
 from agents.values.timestamps import format_second
 from protokube.watch.node import LocalNode, NodeCondition
 
 PROBLEM_CONDITION = "NodeAgentsProblem"
 DRIFT_CONDITION = "ConfigurationDrift"
-_PENDING_CONDITION = "ConfigurationPending"
 
 #: The reason for each area of `nodeup doctor` that protokube checks.
 _REASONS = {
@@ -78,15 +76,6 @@ def build_drift_condition(paths: Sequence[str]) -> NodeCondition:
         "Fix: on the node, run `nodeup plan` to see the differences and `nodeup apply` to undo them."
     )
     return NodeCondition(status="True", reason="ManagedFilesChanged", message=message)
-
-
-def _build_pending_conditions(node: LocalNode, steps: Sequence[str]) -> dict[str, NodeCondition]:
-    """Return the condition for the ids of nodeup's pending steps. A Node that never had any gets no condition."""
-    if steps:
-        message = f"The node runs without {format_names(steps)}. Fix: `nodeup status` on the node shows the cause."
-        return {_PENDING_CONDITION: NodeCondition(status="True", reason="StepsPending", message=message)}
-    done = NodeCondition(status="False", reason="NothingPending", message="nodeup has completed every step")
-    return {_PENDING_CONDITION: done} if _PENDING_CONDITION in node.conditions else {}
 
 
 def make_publishable(condition: NodeCondition, environment: Mapping[str, str]) -> NodeCondition:

@@ -19,13 +19,13 @@ from agents.host.protocol import Host
 from agents.kube.api import PatchType
 from agents.kube.node_annotations import REBOOT_CONDITION
 from protokube.component import ComponentStatus
-from protokube.health._reboot import REBOOT_MARKER, check_reboot, write_reboot_metric
+from protokube.health._internal.pending_steps import build_pending_conditions
+from protokube.health._internal.reboot import REBOOT_MARKER, check_reboot, write_reboot_metric
 from protokube.health.checks import list_changed_files, list_findings
 from protokube.health.conditions import (
     CHECK_FAILED,
     DRIFT_CONDITION,
     PROBLEM_CONDITION,
-    _build_pending_conditions,
     build_drift_condition,
     build_events,
     build_problem_condition,
@@ -83,7 +83,7 @@ class HealthController:
             self._schedule_check(self._check_node())
         self._check_reboot()
         if (node := self._get_node()) is not None:
-            self._conditions |= _build_pending_conditions(node, [step.id for step in read_pending_steps(self._host)])
+            self._conditions |= build_pending_conditions(node, [step.id for step in read_pending_steps(self._host)])
             self._publish_changes(node)
         conditions = [
             {"type": kind, "status": condition.status, "reason": condition.reason, "message": condition.message}

@@ -12,9 +12,9 @@ from agents.errors import AgentError
 from agents.host.protocol import Host
 from agents.service.daemon import Daemon
 from protokube.component import ComponentStatus
-from protokube.restores._kubelet import KubeletRestarter
-from protokube.restores._pod_range import PodRangeController
-from protokube.restores._successors import SuccessorWatcher
+from protokube.restores._internal.kubelet import KubeletRestarter
+from protokube.restores._internal.pod_range import PodRangeController
+from protokube.restores._internal.successors import SuccessorWatcher
 from protokube.spec import ProtokubeConfig
 from protokube.watch.component import NodeWatchComponent
 

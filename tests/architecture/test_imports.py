@@ -62,7 +62,7 @@ SIDE_EFFECT_FREE = (
     "io.BytesIO",
     "agents.cli.tables",
     "agents.clouds.aws_partitions",
-    "agents.clouds.protocol._TargetHealth",
+    "agents.clouds._ec2.protocol",
     "agents.clouds.volume",
     "agents.host.distribution",
     "agents.host.exit_reason",
@@ -88,11 +88,12 @@ ALLOWED_IMPORTERS = {
     "boto3": ("agents/clouds/aws_api.py",),
     "botocore": (
         "agents/clouds/aws*.py",
-        "agents/clouds/_aws*.py",
+        "agents/clouds/_botocore/*.py",
+        "agents/clouds/_ec2/*.py",
         "agents/stores/s3*.py",
         "nodeup/bootstrap/aws_sts.py",
     ),
-    "cbor2": ("etcdmanager/stored/backups/contents/_cbor.py",),
+    "cbor2": ("etcdmanager/stored/backups/contents/_internal/cbor.py",),
     "cryptography": (
         "agents/pki/*.py",
         "nodeup/bootstrap/*.py",
@@ -110,18 +111,18 @@ ALLOWED_IMPORTERS = {
         "nodeup/bootstrap/challenge.py",
         "nodeup/cri/client.py",
     ),
-    "http.client": ("agents/net/http.py", "agents/net/_urllib_opener.py"),
-    "urllib.request": ("agents/net/_urllib_opener.py",),
+    "http.client": ("agents/net/http.py", "agents/net/_internal/urllib_opener.py"),
+    "urllib.request": ("agents/net/_internal/urllib_opener.py",),
     "obstore": ("agents/stores/*.py",),
     "prometheus_client": ("agents/service/metrics.py",),
     "psutil": (
         "agents/**",
         "nodeup/facts/observe.py",
-        "nodeup/cluster/rollout/node/_key_check.py",
+        "nodeup/cluster/rollout/node/_preview/key_check.py",
         "protokube/**",
         "etcdmanager/daemon/member/**",
         "etcdmanager/stored/backups/stalls.py",
-        "etcdmanager/object_history/apiserver/_at_rest_keys.py",
+        "etcdmanager/object_history/apiserver/_internal/at_rest_keys.py",
     ),
     "requests": (
         "agents/net/requests_session.py",
@@ -131,18 +132,19 @@ ALLOWED_IMPORTERS = {
         "nodeup/assets/*.py",
     ),
     "systemd": ("agents/service/systemd.py",),
-    "yaml": ("agents/codec/documents.py", "agents/codec/go_yaml.py", "agents/codec/_spelled_yaml.py"),
+    "yaml": ("agents/codec/documents.py", "agents/codec/go_yaml.py", "agents/codec/_settings/spelled_yaml.py"),
 }
 
 #: For stores and clouds, the modules that other code may import. All other modules of these packages are adapters.
 ADAPTER_ENTRY_POINTS = {
     "agents.stores": (
         *("bucket_features", "generations", "history", "kops_state", "old_versions", "protocol", "url"),
-        "_concurrent",
+        *("_internal.bucket_region", "_internal.concurrent", "_internal.timeouts"),
     ),
     "agents.clouds": (
         *("protocol", "select", "volume", "keystone", "login"),
         *("aws_config", "aws_credentials", "aws_identity", "aws_partitions"),
+        *("_ec2.clients", "_ec2.protocol"),
     ),
 }
 
@@ -292,7 +294,7 @@ def test_modules_have_no_import_cycle() -> None:
 
 def test_only_one_loop_watches_kubernetes() -> None:
     callers = [source for source, _ in _parse_sources_with(r"\.watch\(")]
-    assert callers == ["agents/kube/_watch.py"], "use agents.kube._watch.Watch, which resumes and retries"
+    assert callers == ["agents/kube/_watch/loop.py"], "use agents.kube._watch.loop.Watch, which resumes and retries"
 
 
 def test_declared_dependencies_are_exactly_the_imported_libraries() -> None:
@@ -391,13 +393,13 @@ def test_only_supervisors_catch_every_exception() -> None:
     # A bug in the checks of Kubernetes must neither block a restore nor make a finished one look failed.
     supervisors = {
         "etcdmanager/operations/doctor/time_limit.py",  # It hands the error to the waiting thread.
-        "agents/stores/_concurrent.py",  # So does this.
+        "agents/stores/_internal/concurrent.py",  # So does this.
         "agents/service/daemon.py",
-        "etcdmanager/commands/recovery/_kubernetes_output.py",
-        "etcdmanager/operations/recovery/kubernetes/_attempt.py",
-        "etcdmanager/daemon/member/operations/_keep_latest.py",
+        "etcdmanager/commands/recovery/_restore/kubernetes_output.py",
+        "etcdmanager/operations/recovery/kubernetes/_reading/attempt.py",
+        "etcdmanager/daemon/member/operations/_keep/write.py",
         "nodeup/cluster/rollout/node/execute.py",
-        "nodeup/cluster/rollout/node/_trial.py",
+        "nodeup/cluster/rollout/node/_trial/run.py",
     }
     violations = []
     for source, tree in _parse_sources_with(r"except\s*:|Exception"):

@@ -2,7 +2,8 @@
 
 A layer is a folder or module directly in a folder. Layers must not import each other in a cycle. If `ORDER` lists the
 folder, a layer may import only those that precede it. Imports inside functions and imports for type checking count too,
-because a reader of the layer must understand them.
+because a reader of the layer must understand them. `_internal` holds unrelated helpers, so each of its modules is a
+layer.
 """
 
 from __future__ import annotations
@@ -26,8 +27,9 @@ ORDER = {
     "etcdmanager/daemon": "election member leader status recording",
     "etcdmanager/operations": "target backup_queries maintenance doctor monitoring recovery backup_admin",
     "nodeup": """
-        paths _activity _spare_keys data cri spec render bootstrap resources engine assets facts run_context planners
-        _early_pulls load _takeover approval bundle certificates status session run explain reset support doctor
+        paths _internal.fallback _internal.activity _internal.spare_keys data cri spec render bootstrap resources engine
+        assets facts run_context planners _early_pulls load _internal.takeover approval bundle certificates status
+        session run explain reset support doctor
         install cluster commands manual cli
         """,
     "etcdmanager/stored/backups": """
@@ -35,7 +37,7 @@ ORDER = {
         """,
     "etcdmanager/object_history": "objects timeline apiserver undelete",
     "nodeup/cluster": """
-        grouping etcd_manager_cli kops_base_url _spec_part _iam_policy rollout removal rotation preflight
+        grouping etcd_manager_cli kops_base_url _spec_part _internal.iam_policy rollout removal rotation preflight
         """,
     "protokube": """
         spec certificates instance_lock background component peers
@@ -44,7 +46,7 @@ ORDER = {
         """,
 }
 #: The compatibility code is outside the layering.
-_EXEMPT = {"__init__", "compat"}
+_EXEMPT = {"__init__", "_internal.__init__", "compat"}
 
 
 @functools.cache
@@ -58,16 +60,21 @@ def list_imports(path: Path) -> tuple[tuple[str, int], ...]:
     )
 
 
+def _find_layer(module: str) -> str:
+    """Return the layer of a module whose name is relative to a folder."""
+    return ".".join(module.split(".")[: 2 if module.startswith("_internal.") else 1])
+
+
 def _layers(package: str) -> dict[str, dict[str, str]]:
     """Map each layer to the layers that it imports, with the location of one such import."""
     result: dict[str, dict[str, str]] = {}
     prefix = f"{package.replace('/', '.')}."
     for path in sorted((ROOT / package).rglob("*.py")):
         relative = path.relative_to(ROOT)
-        layer = path.relative_to(ROOT / package).parts[0].removesuffix(".py")
+        layer = _find_layer(".".join(path.relative_to(ROOT / package).with_suffix("").parts))
         imports = result.setdefault(layer, {})
         for name, line in list_imports(relative):
-            used = name.removeprefix(prefix).partition(".")[0]
+            used = _find_layer(name.removeprefix(prefix))
             if name.startswith(prefix) and used != layer:
                 imports.setdefault(used, f"{relative}:{line} imports {name}")
     return {layer: imports for layer, imports in result.items() if layer not in _EXEMPT}

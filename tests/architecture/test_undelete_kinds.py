@@ -10,12 +10,12 @@ from pathlib import Path
 
 import pytest
 
-from etcdmanager.object_history.undelete._handler import ANY_CUSTOM, Handler
+from etcdmanager.object_history.undelete._internal.handler import ANY_CUSTOM, Handler
 from etcdmanager.object_history.undelete._kinds import load_handlers
 from tests.architecture.packages import ROOT
 
 #: `model` defines how namespaces and CRDs contain objects. The others rescue volumes before any step runs.
-EXEMPT = {"model.py", "_endangered.py", "_volumes.py"}
+EXEMPT = {"model.py", "endangered.py", "volumes.py"}
 KIND_NAMES = {"NAMESPACES", "DEFINITIONS", "CLAIMS", "VOLUMES", "TOKEN_SECRET", "is_custom_resource"}
 TYPE_FIELDS = (".resource", ".qualified_resource", "['kind']")
 
@@ -36,9 +36,9 @@ def mentions_kind(node: ast.AST) -> bool:
 def test_engine_mentions_no_kind() -> None:
     found = [
         f"{path.name}:{node.lineno}"
-        for path in (ROOT / "etcdmanager/object_history/undelete").glob("*.py")
+        for path in (ROOT / "etcdmanager/object_history/undelete").rglob("*.py")
         for node in ast.walk(ast.parse(path.read_text()))
-        if path.name not in EXEMPT and mentions_kind(node)
+        if path.name not in EXEMPT and path.parent.name != "_kinds" and mentions_kind(node)
     ]
     assert found == [], "move these rules to handlers in _kinds"
 
@@ -62,7 +62,7 @@ def test_recipe_adds_a_kind_with_one_file(tmp_path: Path) -> None:
     """The file is bytecode without source, as in the single-file executable."""
     recipe = (ROOT / "CONTRIBUTING.md").read_text().partition("### Add a kind to undelete")[2]
     (tmp_path / "source").write_text(recipe.partition("```python")[2].partition("```")[0])
-    py_compile.compile(str(tmp_path / "source"), str(tmp_path / "_reindex.pyc"), doraise=True)
+    py_compile.compile(str(tmp_path / "source"), str(tmp_path / "reindex.pyc"), doraise=True)
     program = f"""
 from etcdmanager.object_history.undelete import _kinds
 _kinds.__path__.append({str(tmp_path)!r})

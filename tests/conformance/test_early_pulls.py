@@ -7,7 +7,7 @@ from functools import partial
 import pytest
 
 from agents.codec.documents import load_yaml, load_yaml_all
-from agents.kube._node_daemon_sets import NAMESPACE
+from agents.kube._internal.node_daemon_sets import NAMESPACE
 from nodeup._early_pulls.puller import list_pod_images
 from nodeup._early_pulls.rules import build_request
 from tests.conformance.kops_samples import REPOSITORY, load_samples, read_node_config

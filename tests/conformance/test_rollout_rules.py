@@ -8,7 +8,7 @@ from dataclasses import replace
 import pytest
 
 from agents.codec.documents import load_yaml
-from nodeup.cluster.rollout.node._preview_rules import (
+from nodeup.cluster.rollout.node._impact.rules import (
     NodeChange,
     find_drain_reasons,
     find_reboot_reasons,

@@ -8,9 +8,9 @@ from datetime import datetime, timedelta
 from typing import Any
 
 from agents.errors import ConflictError
-from nodeup.cluster.rollout.coordinator._node_index import NodeIndex
-from nodeup.cluster.rollout.coordinator._pod_index import parse_pod
-from nodeup.cluster.rollout.coordinator._reconciler import Reconciler
+from nodeup.cluster.rollout.coordinator._caches.node_index import NodeIndex
+from nodeup.cluster.rollout.coordinator._caches.pod_index import parse_pod
+from nodeup.cluster.rollout.coordinator._reconcile.reconciler import Reconciler
 from nodeup.cluster.rollout.coordinator.node_cache import list_nodes
 from nodeup.cluster.rollout.objects.nodes import ClusterNode, parse_node
 from nodeup.cluster.rollout.objects.record import Rollout

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from agents.clock import Clock
-from agents.clouds.protocol import _TargetHealth
+from agents.clouds._ec2.protocol import TargetHealth
 from agents.errors import AccessError, AgentError
 
 PORT = 30080
@@ -60,11 +60,11 @@ class FakeTargetGroups:
         self._start_request()
         return list(self.groups)
 
-    def list_targets(self, group: str) -> list[_TargetHealth]:
+    def list_targets(self, group: str) -> list[TargetHealth]:
         self._start_request()
         states = self.get_states(group.split("/")[1])
         return [
-            _TargetHealth(instance=instance, port=PORT, state=state, quic_server_id=QUIC_SERVER_ID)
+            TargetHealth(instance=instance, port=PORT, state=state, quic_server_id=QUIC_SERVER_ID)
             for instance, state in states.items()
         ]
 

@@ -20,12 +20,12 @@ from nodeup.bootstrap.approved import APPROVED_FILE
 from nodeup.bootstrap.messages import NodeConfig
 from nodeup.bootstrap.tokens import MACHINE_KEY
 from nodeup.cluster.rollout.keys.fingerprints import fingerprint_certificate
-from nodeup.cluster.rollout.node._journal import write_journal
-from nodeup.cluster.rollout.node._trial_steps import Baseline, Journal, TrialPhase
+from nodeup.cluster.rollout.node._journal.file import write_journal
+from nodeup.cluster.rollout.node._journal.steps import Baseline, Journal, TrialPhase
 from nodeup.cluster.rollout.node.applied import read_applied_configuration, record_complete_apply
 from nodeup.cluster.rollout.objects.configuration import compute_revision
 from nodeup.cluster.rollout.objects.task import Task, TaskKind
-from nodeup.commands._stored_config import accept_stored_config
+from nodeup.commands._apply.stored_config import accept_stored_config
 from nodeup.session.inputs import open_config_source
 from tests.fakes.clock import FakeClock
 from tests.fakes.kops_controller import KopsController

@@ -6,7 +6,7 @@ import pytest
 
 from agents.errors import SpecError
 from nodeup.facts.document import parse_facts
-from nodeup.spec._suggestions import add_suggestion
+from nodeup.spec._internal.suggestions import add_suggestion
 from nodeup.spec.boot import SHAPE
 
 

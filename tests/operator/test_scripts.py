@@ -17,7 +17,7 @@ from agents.stores.local import LocalStore
 from etcdmanager.cli import run_command_line
 from etcdmanager.object_history.timeline.model import GapKind
 from etcdmanager.stored.backups.formats.manifest import VerificationRecord
-from etcdmanager.stored.backups.storage.details import _State
+from etcdmanager.stored.backups.storage._internal.condition import Condition
 from etcdmanager.stored.backups.storage.store import BackupStore
 from tests.support.node_directory import ROOT
 from tests.support.snapshot import SampleBackups, sample_backups
@@ -68,7 +68,7 @@ def test_notes_on_a_state_are_only_in_the_table(sample: SampleBackups, capsys) -
     assert [item["state"] for item in items] == ["verified", "unverified", "verified"]
 
 
-@pytest.mark.parametrize(("field", "values"), [("`state` of a backup", _State), ("`kind` of a gap", GapKind)])
+@pytest.mark.parametrize(("field", "values"), [("`state` of a backup", Condition), ("`kind` of a gap", GapKind)])
 def test_manual_lists_exactly_the_values_of_a_field(field: str, values: type) -> None:
     (row,) = re.findall(rf"^\| {field} \| ([^.|]+)", (ROOT / "docs/reference/contracts.md").read_text(), re.MULTILINE)
     assert set(re.findall("`(.+?)`", row)) == set(values)

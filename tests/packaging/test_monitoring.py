@@ -17,8 +17,8 @@ import yaml
 
 from etcdmanager.config.metrics import METRICS_PORTS
 from etcdmanager.config.spec import KOPS_CLUSTERS
-from etcdmanager.daemon.recording._metrics import render_metrics
-from etcdmanager.daemon.recording._state import RecorderState
+from etcdmanager.daemon.recording._session.metrics import render_metrics
+from etcdmanager.daemon.recording._session.state import RecorderState
 from etcdmanager.daemon.status.gauges import all_metric_names
 from tests.support.command_lines import find_parse_error
 

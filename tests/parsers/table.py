@@ -26,7 +26,7 @@ from agents.codec.documents import dump_yaml, load_json, load_yaml, load_yaml_al
 from agents.errors import SpecError
 from agents.host import hosts_file
 from agents.host.distribution import parse_os_release
-from agents.kube._grace_period import parse_deadline, parse_period
+from agents.kube._internal.grace_period import parse_deadline, parse_period
 from agents.kube.access import read_kubeconfig_access
 from agents.pki.keypair import Keypair, load_private_key
 from agents.pki.keyset import Keyset

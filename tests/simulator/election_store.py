@@ -7,7 +7,8 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from agents.errors import AgentError, ConflictError, NotFoundError, TransientError
-from agents.stores.protocol import _SHORT_REQUEST_TIMEOUT, ImmutableObjectError, VersionedBlob
+from agents.stores._internal.timeouts import SHORT_REQUEST_TIMEOUT
+from agents.stores.protocol import ImmutableObjectError, VersionedBlob
 from agents.values.backup_layout import MAJORITY_KEY
 
 if TYPE_CHECKING:
@@ -121,9 +122,7 @@ class ElectionStore:
     def _time_out_if_overloaded(self, effect: Callable[[], object]) -> None:
         """Fail a request that takes longer than the client waits. The store still executes it."""
         world = self._world
-        timeout = (
-            _RELEASED_TIMEOUT if self._name in world.elections.released else _SHORT_REQUEST_TIMEOUT.total_seconds()
-        )
+        timeout = _RELEASED_TIMEOUT if self._name in world.elections.released else SHORT_REQUEST_TIMEOUT.total_seconds()
         if (delay := self._get_overload_delay()) > timeout:
             self.require_reachable()
             world.loop.call_later(delay / 2, _ignore_errors, effect)

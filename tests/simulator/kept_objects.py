@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING
 
 from agents.errors import AgentError
 from etcdmanager.etcd.responses import KeyValue
-from etcdmanager.peering._kept import (
+from etcdmanager.peering._internal.kept import (
     ATTEMPT_KEY,
     KEEP_STEPS,
     TIMEOUT_CODE,

@@ -37,8 +37,9 @@ from etcdmanager.daemon.member.work import MemberWorkTracker
 from etcdmanager.etcd.quorum import quorum_size
 from etcdmanager.etcd.responses import HashKV, KeyValue, Member, MemberList, MemberStatus, RaisedAlarm, RangePage
 from etcdmanager.peering import messages as m
-from etcdmanager.peering._health import STALLED_AFTER
-from etcdmanager.peering._kept import (
+from etcdmanager.peering._health.probe import _ABSENT_KEY
+from etcdmanager.peering._health.verdict import STALLED_AFTER
+from etcdmanager.peering._internal.kept import (
     ATTEMPT_KEY,
     KEEPS_LATEST,
     KEEPS_RECORDS,
@@ -47,8 +48,7 @@ from etcdmanager.peering._kept import (
     KeptObjects,
     NoResultError,
 )
-from etcdmanager.peering._probe import _ABSENT_KEY
-from etcdmanager.peering._progress import ReadProgress
+from etcdmanager.peering._internal.progress import ReadProgress
 from etcdmanager.peering.errors import UNIMPLEMENTED
 from etcdmanager.peering.live import to_live_status
 from etcdmanager.peering.work import WorkKind

@@ -7,7 +7,7 @@ import logging
 import pytest
 
 from agents.values.backup_layout import LOCK_KEY
-from etcdmanager.daemon.election._pace import is_for_slow_store
+from etcdmanager.daemon.election._internal.pace import is_for_slow_store
 from etcdmanager.daemon.election.lock import decode_lock_record
 from tests.simulator.cluster import SimulatedCluster, make_empty_cluster, make_running_cluster
 from tests.simulator.election_scenarios import continue_script, list_leaders, run_script

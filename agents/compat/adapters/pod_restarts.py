@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from nodeup.cluster.rotation._pods import PodState, choose_evictions
+from nodeup.cluster.rotation._pods.selection import PodState, choose_evictions
 
 
 def choose_eviction(replicas: Sequence[PodState]) -> PodState | None:

@@ -10,10 +10,10 @@ from pathlib import Path
 
 from agents.cli.options import get_common_options
 from agents.values.durations import parse_human_duration
-from etcdmanager.commands.cluster._output import print_status
+from etcdmanager.commands.cluster._requests.output import print_status
 from etcdmanager.commands.common.target import format_selection, get_option, resolve_target
-from etcdmanager.commands.contents import _notes
-from etcdmanager.commands.contents._options import parse_api_server_options, parse_namespace_options
+from etcdmanager.commands.contents._internal.options import parse_api_server_options, parse_namespace_options
+from etcdmanager.commands.contents._output import notes
 from etcdmanager.commands.contents.open_backup import parse_backup_reading_options
 from etcdmanager.config.spec import ManagerConfig
 from etcdmanager.object_history.apiserver.decoder import ObjectDecoder
@@ -84,7 +84,7 @@ def open_source(
     access = parse_backup_reading_options(arguments)
     options = get_common_options(arguments)
     point_option = "--to" if "to" in arguments else "--at"
-    return _notes.open_source_with_notes(access, source, options, is_baseline=is_baseline, point_option=point_option)
+    return notes.open_source_with_notes(access, source, options, is_baseline=is_baseline, point_option=point_option)
 
 
 def open_object_decoder(arguments: argparse.Namespace) -> AbstractContextManager[ObjectDecoder]:
@@ -101,7 +101,7 @@ def format_cluster_options(arguments: argparse.Namespace, *others: str) -> list[
 
 def print_note(arguments: argparse.Namespace, text: str) -> None:
     """Write a note to stderr, unless --quiet is given."""
-    _notes.print_note(get_common_options(arguments), text)
+    notes.print_note(get_common_options(arguments), text)
 
 
 def has_namespace_option(arguments: argparse.Namespace) -> bool:

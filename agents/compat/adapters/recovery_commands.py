@@ -10,8 +10,8 @@ from pathlib import Path
 
 from etcdmanager.commands.common.point_in_time_options import parse_point_in_time_options
 from etcdmanager.commands.common.progress import show_backup_wait, show_message, show_percentage
-from etcdmanager.commands.recovery import _restore_plan_output as plan_output
-from etcdmanager.commands.recovery._restore_progress import RestoreProgressPrinter, RestoreProgressStyle
+from etcdmanager.commands.recovery._restore import plan_output
+from etcdmanager.commands.recovery._restore.progress import RestoreProgressPrinter, RestoreProgressStyle
 from etcdmanager.config.spec import ClusterSpec
 from etcdmanager.operations.recovery import point_in_time, restore_checks, restore_watch
 from etcdmanager.operations.recovery.backup_choice import is_latest_full_backup

@@ -10,7 +10,7 @@ from importlib import import_module
 from pathlib import Path
 
 from agents.compat import aliases
-from agents.net._urllib_opener import ProxyHandler
+from agents.net._internal.urllib_opener import ProxyHandler
 from agents.net.http import HTTPResponse
 from agents.values.versions import Version
 from etcdmanager.daemon.leader import actions

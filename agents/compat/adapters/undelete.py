@@ -7,16 +7,16 @@ from dataclasses import replace
 
 from etcdmanager.object_history.objects.names import ObjectKey
 from etcdmanager.object_history.undelete._kinds import handler_for
-from etcdmanager.object_history.undelete._kinds._autoscaler import Autoscaler
-from etcdmanager.object_history.undelete._kinds._claim import Claim
-from etcdmanager.object_history.undelete._kinds._custom_resource import CustomResource
-from etcdmanager.object_history.undelete._kinds._generated import Transient
-from etcdmanager.object_history.undelete._kinds._secret import Secret
-from etcdmanager.object_history.undelete._kinds._service import Service
-from etcdmanager.object_history.undelete._kinds._service_account import ServiceAccount
-from etcdmanager.object_history.undelete._kinds._volume import Volume
-from etcdmanager.object_history.undelete._kinds._work import Work
-from etcdmanager.object_history.undelete._plan import adapt_candidates
+from etcdmanager.object_history.undelete._kinds.autoscaler import Autoscaler
+from etcdmanager.object_history.undelete._kinds.claim import Claim
+from etcdmanager.object_history.undelete._kinds.custom_resource import CustomResource
+from etcdmanager.object_history.undelete._kinds.generated import Transient
+from etcdmanager.object_history.undelete._kinds.secret import Secret
+from etcdmanager.object_history.undelete._kinds.service import Service
+from etcdmanager.object_history.undelete._kinds.service_account import ServiceAccount
+from etcdmanager.object_history.undelete._kinds.volume import Volume
+from etcdmanager.object_history.undelete._kinds.work import Work
+from etcdmanager.object_history.undelete._planning.plan import adapt_candidates
 from etcdmanager.object_history.undelete.model import Action, Candidate, Document, LeftVolume, LiveObjects, Step
 
 TRANSIENT_RESOURCES = frozenset(Transient.resources)

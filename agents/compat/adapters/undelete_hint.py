@@ -9,9 +9,9 @@ from typing import Any
 from etcdmanager.object_history.objects.names import ObjectKey, parse_object_key
 from etcdmanager.object_history.objects.writes import WriteAction, is_deletion, is_routine
 from etcdmanager.object_history.timeline.model import ChangeKind, HistoryGap, TimedChange
-from etcdmanager.object_history.undelete._deletions import Deletion, group_by_command
-from etcdmanager.object_history.undelete._dependents import DependentIndex, Ownership
-from etcdmanager.object_history.undelete._helm import parse_record_key
+from etcdmanager.object_history.undelete._helm.releases import parse_record_key
+from etcdmanager.object_history.undelete._internal.deletions import Deletion, group_by_command
+from etcdmanager.object_history.undelete._internal.dependents import DependentIndex, Ownership
 from etcdmanager.object_history.undelete.model import container_keys
 from etcdmanager.operations.backup_queries.change_log import ChangeOutput, stream_changes
 from etcdmanager.operations.backup_queries.change_range import ChangeRange

@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from datetime import UTC, datetime
 from functools import partial
 
-from agents.cli._conventions import DRY_RUN, is_dry_run
+from agents.cli._internal.conventions import DRY_RUN, is_dry_run
 from agents.cli.options import CommonOptions, get_common_options
 from agents.cli.output import print_result
 from agents.cli.progress import StepReporter

@@ -13,7 +13,7 @@ from __future__ import annotations
 import argparse
 from datetime import UTC, datetime
 
-from agents.cli._conventions import refuse_dry_run
+from agents.cli._internal.conventions import refuse_dry_run
 from agents.cli.options import get_common_options
 from agents.cli.output import print_result
 from agents.cli.tables import format_table

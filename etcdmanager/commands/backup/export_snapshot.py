@@ -41,7 +41,7 @@ from etcdmanager.operations.target.node_config import find_binary_directories
 from etcdmanager.operations.target.target import Target
 from etcdmanager.programs.etcd_for_backup import require_etcd_for_backup
 from etcdmanager.stored.backups.restoring.revision_bump import compute_revision_bump
-from etcdmanager.stored.backups.storage._corruption import retry_without_corrupt_backups
+from etcdmanager.stored.backups.storage._internal.corruption import retry_without_corrupt_backups
 from etcdmanager.stored.control.backup_name import BackupName
 from etcdmanager.stored.deltas.latest_point import is_latest_alias
 

@@ -8,16 +8,17 @@ from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 
+from agents.cli._internal.table_cells import choose_hidden_columns
 from agents.cli.options import get_common_options
 from agents.cli.output import print_result
-from agents.cli.tables import _choose_hidden_columns, format_table
+from agents.cli.tables import format_table
 from agents.codec.encode import encode_attributes
 from agents.errors import AccessError, AgentError
 from agents.exit_codes import ExitCode
 from agents.values._counts import choose_form, count_of
 from agents.values.durations import format_age
-from etcdmanager.commands.backup._period_output import build_history, build_period_document, format_periods
-from etcdmanager.commands.backup._timeline import draw_timeline
+from etcdmanager.commands.backup._listing.periods import build_history, build_period_document, format_periods
+from etcdmanager.commands.backup._listing.timeline import draw_timeline
 from etcdmanager.commands.common.deleted_cluster import explaining_deletion
 from etcdmanager.commands.common.option_values import parse_since
 from etcdmanager.commands.common.target import add_cluster_arguments, format_error_with_hint, resolve_target
@@ -33,10 +34,10 @@ from etcdmanager.stored.backups.storage.deleted import (
     describe_deleted_backups,
     format_recovery_hint,
 )
-from etcdmanager.stored.backups.storage.details import BackupDetails, _classify, read_backup_details
+from etcdmanager.stored.backups.storage.details import BackupDetails, read_backup_details
 from etcdmanager.stored.backups.storage.store import BackupStore, ListedBackup
 from etcdmanager.stored.control.recorder import is_recorder_store
-from etcdmanager.stored.deltas._read_periods import StoredChain, read_periods
+from etcdmanager.stored.deltas._periods.read import StoredChain, read_periods
 from etcdmanager.stored.deltas.point_in_time import RestorableWindow, _list_windows
 
 _COLUMNS = ("ID", "NAME", "AGE", "SIZE", "ETCD", "REVISION", "KEYS", "MEMBERS", "STATE", "WHY")
@@ -163,7 +164,7 @@ def _format_backups(listing: _Listing, *, is_wide: bool) -> list[str]:
         _format_cells(row, "L" if row.listed is listing.latest else number, listing.now)[: len(headers)]
         for number, row in enumerate(listing.rows)
     ]
-    hidden = [] if is_wide else _choose_hidden_columns(headers, cells, optional=_OPTIONAL_COLUMNS)
+    hidden = [] if is_wide else choose_hidden_columns(headers, cells, optional=_OPTIONAL_COLUMNS)
     shown = [index for index, header in enumerate(headers) if header not in hidden]
     rows = [[row[index] for index in shown] for row in cells]
     table = format_table([headers[index] for index in shown], rows, right=_RIGHT_ALIGNED)
@@ -264,7 +265,7 @@ def _build_document(row: BackupDetails) -> dict[str, object]:
         "name": row.listed.text,
         **encode_attributes(row.listed, "taken_at", "size_bytes"),
         "etcdVersion": row.version,
-        "state": _classify(row).value,
+        "state": row._condition.value,  # noqa: SLF001
         "restorable": row.is_restorable,
         **encode_attributes(row.listed, "kept", "dated_ahead"),
     }

@@ -19,14 +19,14 @@ from agents.errors import AgentError
 from agents.exit_codes import ExitCode
 from agents.service.signals import interrupt_on_termination
 from agents.values.durations import parse_human_duration
-from etcdmanager.commands.cluster._output import print_status
-from etcdmanager.commands.cluster._request_plan import add_pause_warning, refuse
+from etcdmanager.commands.cluster._requests.output import print_status
+from etcdmanager.commands.cluster._requests.plan import add_pause_warning, refuse
 from etcdmanager.commands.common.target import add_cluster_arguments, resolve_target
 from etcdmanager.daemon.status.formatting import format_size
 from etcdmanager.daemon.status.model import MemberStatus
 from etcdmanager.daemon.status.read import read_report
+from etcdmanager.operations.maintenance._defrag_space import check_disk_space
 from etcdmanager.operations.maintenance.defrag_plan import (
-    _check_disk_space,
     bytes_in_use,
     estimate_pause_seconds,
     select_members_to_defragment,
@@ -69,7 +69,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
         text=_format_plan_table(rows),
         refused=None if report_problem is None else report_problem.to_error(),
     )
-    if (no_room := _check_disk_space(rows)) is not None:
+    if (no_room := check_disk_space(rows)) is not None:
         plan = refuse(plan, no_room)
     timeout = parse_human_duration(arguments.timeout)
     plan = add_pause_warning(plan, target.control.observe().pause, datetime.now(UTC))

@@ -16,8 +16,8 @@ from agents.errors import RefusedError
 from agents.exit_codes import ExitCode
 from agents.service.signals import interrupt_on_termination
 from agents.values.durations import parse_human_duration
-from etcdmanager.commands.cluster._output import print_status
-from etcdmanager.commands.cluster._request_plan import add_pause_warning, refuse
+from etcdmanager.commands.cluster._requests.output import print_status
+from etcdmanager.commands.cluster._requests.plan import add_pause_warning, refuse
 from etcdmanager.commands.common.backup_argument import parse_etcd_and_name
 from etcdmanager.commands.common.target import add_target_options, resolve_target
 from etcdmanager.daemon.status.liveness import read_live_report

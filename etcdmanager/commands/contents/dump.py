@@ -16,8 +16,8 @@ from agents.errors import RefusedError, SpecError
 from agents.exit_codes import ExitCode
 from agents.host.private_file import create_private_file
 from agents.values._counts import count_of
-from etcdmanager.commands.contents._notes import open_source_with_notes
-from etcdmanager.commands.contents._options import add_at_option
+from etcdmanager.commands.contents._internal.options import add_at_option
+from etcdmanager.commands.contents._output.notes import open_source_with_notes
 from etcdmanager.commands.contents.open_backup import (
     add_backup_reading_options,
     add_backup_source_argument,

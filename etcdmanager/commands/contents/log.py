@@ -9,27 +9,27 @@ from collections.abc import Mapping, Sequence
 from contextlib import nullcontext
 from dataclasses import asdict
 
-from agents.cli._table_layout import Column, TableLayout
+from agents.cli._internal.table_cells import get_terminal_width
+from agents.cli._internal.table_layout import Column, TableLayout
 from agents.cli.colors import colorize
 from agents.cli.options import get_common_options
 from agents.cli.output import API_VERSION
-from agents.cli.tables import _get_terminal_width
 from agents.exit_codes import ExitCode
 from agents.values.timestamps import format_second, format_timestamp
-from etcdmanager.commands.contents._change_output import describe_gap, escape_controls
-from etcdmanager.commands.contents._incident_output import (
-    describe_incident,
-    format_counts,
-    format_incident,
-    format_undelete_command,
-    format_undelete_options,
-)
-from etcdmanager.commands.contents._options import (
+from etcdmanager.commands.contents._internal.options import (
     add_api_server_options,
     add_change_arguments,
     add_range_options,
     parse_api_server_options,
     parse_namespace_options,
+)
+from etcdmanager.commands.contents._output.changes import describe_gap, escape_controls
+from etcdmanager.commands.contents._output.incidents import (
+    describe_incident,
+    format_counts,
+    format_incident,
+    format_undelete_command,
+    format_undelete_options,
 )
 from etcdmanager.commands.contents.open_backup import parse_backup_reading_options
 from etcdmanager.object_history.objects.names import ObjectKey, ObjectSelector, parse_object_key
@@ -163,7 +163,7 @@ class _TextOutput:
 
     def __init__(self, *, color: bool) -> None:
         self._color = color
-        self._layout = TableLayout(_COLUMNS, _get_terminal_width())
+        self._layout = TableLayout(_COLUMNS, get_terminal_width())
         self._pending = [self._layout.format_header()]
 
     def write_change(self, change: TimedChange, name: ObjectKey | None, write: WriteDescription, diff: str) -> None:

@@ -13,7 +13,7 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from agents.cli._conventions import is_dry_run, reserve_output_options
+from agents.cli._internal.conventions import is_dry_run, reserve_output_options
 from agents.cli.confirm import (
     CommandPlan,
     ConfirmationMode,
@@ -30,14 +30,14 @@ from agents.exit_codes import ExitCode
 from agents.kube.options import add_kubeconfig_option
 from agents.values._counts import count_of
 from etcdmanager.commands.common.target import format_selection
-from etcdmanager.commands.contents._change_output import escape_controls
-from etcdmanager.commands.contents._incident_output import (
+from etcdmanager.commands.contents._internal.live_api import open_live_api
+from etcdmanager.commands.contents._internal.options import add_api_server_options, parse_api_server_options
+from etcdmanager.commands.contents._output.changes import escape_controls
+from etcdmanager.commands.contents._output.incidents import (
     format_incident,
     format_undelete_command,
     format_undelete_options,
 )
-from etcdmanager.commands.contents._live_api import open_live_api
-from etcdmanager.commands.contents._options import add_api_server_options, parse_api_server_options
 from etcdmanager.commands.contents.open_backup import add_backup_reading_options, parse_backup_reading_options
 from etcdmanager.daemon.status.advice import insert_selection
 from etcdmanager.daemon.status.upstream import find_upstream_cluster
@@ -45,7 +45,7 @@ from etcdmanager.object_history.apiserver.decoder import ObjectDecoder
 from etcdmanager.object_history.apiserver.locate import ApiServerOptions
 from etcdmanager.object_history.timeline.timeline import parse_bound
 from etcdmanager.object_history.undelete import report
-from etcdmanager.object_history.undelete._report_disks import describe_revived_volumes
+from etcdmanager.object_history.undelete._report.disks import describe_revived_volumes
 from etcdmanager.object_history.undelete.client import ParallelClient
 from etcdmanager.object_history.undelete.export import plan_export, write_manifests
 from etcdmanager.object_history.undelete.operation import Proposal, Result, Undelete

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import argparse
 
-from agents.cli._conventions import refuse_dry_run
+from agents.cli._internal.conventions import refuse_dry_run
 from agents.cli.options import get_common_options
 from agents.cli.output import print_result
 from agents.diagnostics.diagnosis import Unknown, try_observe

@@ -35,7 +35,7 @@ from etcdmanager.daemon.status.read import ClusterReport
 from etcdmanager.daemon.status.recorder import is_recording, list_recording_problems
 from etcdmanager.operations.monitoring.cluster_reports import collect_cluster_reports
 from etcdmanager.operations.target.target import STATUS_REQUEST_TIMEOUT
-from etcdmanager.peering._health import STALL_DESCRIPTION
+from etcdmanager.peering._health.verdict import STALL_DESCRIPTION
 
 _HEADERS = (
     *("CLUSTER", "HEALTH", "MEMBERS", "LEADER", "VERSION", "DB / QUOTA", "REVISION"),

@@ -29,8 +29,8 @@ from agents.values.durations import parse_human_duration
 from etcdmanager.commands.common.backup_argument import parse_etcd_and_name
 from etcdmanager.commands.common.progress import show_backup_wait
 from etcdmanager.commands.common.target import add_target_options, resolve_target
-from etcdmanager.commands.recovery._kubernetes_output import FinishedRestore, print_restore_result
-from etcdmanager.commands.recovery._restore_progress import RestoreProgressPrinter, choose_text_style
+from etcdmanager.commands.recovery._restore.kubernetes_output import FinishedRestore, print_restore_result
+from etcdmanager.commands.recovery._restore.progress import RestoreProgressPrinter, choose_text_style
 from etcdmanager.daemon.status.formatting import format_count
 from etcdmanager.daemon.status.read import ClusterReport
 from etcdmanager.operations.recovery.from_member import (

@@ -21,11 +21,11 @@ from etcdmanager.commands.common.deleted_cluster import explaining_deletion
 from etcdmanager.commands.common.missing_data import warn_about_missing_data
 from etcdmanager.commands.common.point_in_time_options import add_point_in_time_options, parse_point_in_time_options
 from etcdmanager.commands.common.target import add_target_options, resolve_target
-from etcdmanager.commands.recovery._restore_cluster import RestoreBackupRequest, restore_cluster
-from etcdmanager.commands.recovery._restore_progress import RestoreProgressStyle, choose_text_style
+from etcdmanager.commands.recovery._restore.progress import RestoreProgressStyle, choose_text_style
+from etcdmanager.commands.recovery._restore.steps import RestoreBackupRequest, restore_cluster
 from etcdmanager.config.spec import ETCD_CLUSTER_NAMES
 from etcdmanager.operations.recovery.restore_checks import RestoreOverrides
-from etcdmanager.stored.backups.storage._corruption import retry_without_corrupt_backups
+from etcdmanager.stored.backups.storage._internal.corruption import retry_without_corrupt_backups
 from etcdmanager.stored.control.recorder import RESTORE_INSTEAD, require_managed_store
 from etcdmanager.stored.deltas.latest_point import is_latest_alias
 

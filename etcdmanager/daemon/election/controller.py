@@ -10,7 +10,7 @@ from datetime import datetime
 
 from agents.clock import Clock
 from agents.errors import AgentError
-from etcdmanager.daemon.election._timer import Alarm
+from etcdmanager.daemon.election._internal.timer import Alarm
 from etcdmanager.daemon.election.elector import Elector
 from etcdmanager.daemon.election.lock_record import FAST_POLL_INTERVAL
 from etcdmanager.daemon.election.method import Election

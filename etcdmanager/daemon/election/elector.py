@@ -17,7 +17,7 @@ from typing import Protocol
 
 from agents.errors import AgentError, SpecError, TransientError
 from agents.stores.protocol import Store
-from etcdmanager.daemon.election._pace import StorePace
+from etcdmanager.daemon.election._internal.pace import StorePace
 from etcdmanager.daemon.election.lock_record import (
     LOCK_REQUEST_TIMEOUT,
     MAX_ACTION_TIME,

@@ -9,7 +9,7 @@ from contextlib import suppress
 
 from agents.clock import Clock
 from agents.errors import AgentError
-from etcdmanager.daemon.election._timer import Alarm
+from etcdmanager.daemon.election._internal.timer import Alarm
 from etcdmanager.daemon.election.controller import LockController
 from etcdmanager.daemon.election.method import Election
 from etcdmanager.peering.leases import LeaseRequest, LeaseResponse

@@ -30,8 +30,8 @@ from agents.codec.encode import encode as to_document
 from agents.errors import ConflictError, NotFoundError, SpecError
 from agents.stores.protocol import Store
 from agents.values.backup_layout import LOCK_KEY
-from etcdmanager.daemon.election._pace import StorePace
-from etcdmanager.daemon.election._tenure import (
+from etcdmanager.daemon.election._internal.pace import StorePace
+from etcdmanager.daemon.election._internal.tenure import (
     LockWrite,
     RenewalPlan,
     Tenure,
@@ -39,7 +39,7 @@ from etcdmanager.daemon.election._tenure import (
     plan_renewal,
     plan_slow_renewal,
 )
-from etcdmanager.daemon.election._witness import LockWitness
+from etcdmanager.daemon.election._internal.witness import LockWitness
 from etcdmanager.daemon.election.elector import Elector, PeerGroup
 from etcdmanager.daemon.election.elector import LeaderLease as LeaderLease  # noqa: PLC0414 - re-exported
 from etcdmanager.daemon.election.elector import boot_clock as boot_clock  # noqa: PLC0414 - re-exported

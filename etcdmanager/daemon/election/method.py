@@ -24,8 +24,8 @@ from functools import partial
 from agents.errors import AgentError, NotFoundError, TransientError
 from agents.stores.protocol import ImmutableObjectError, unwrap_store
 from agents.values.backup_layout import MAJORITY_KEY
-from etcdmanager.daemon.election._majority import MajorityElection
-from etcdmanager.daemon.election._pace import Sender, StorePace, send_once
+from etcdmanager.daemon.election._internal.pace import Sender, StorePace, send_once
+from etcdmanager.daemon.election._majority.elect import MajorityElection
 from etcdmanager.daemon.election.elector import ElectionSetup, Elector, LeaderLease
 from etcdmanager.daemon.election.lock import LeaderLock
 from etcdmanager.daemon.election.lock_record import IDLE_POLL_INTERVAL, LockRecord

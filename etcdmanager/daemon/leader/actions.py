@@ -15,8 +15,8 @@ from datetime import timedelta
 from typing import TypeVar
 
 from etcdmanager.config.spec import ClusterSpec
-from etcdmanager.daemon.leader._keep_actions import KeepLatest, OpenRestored, RehearseKeeping, RestoreExactly
-from etcdmanager.daemon.leader._stall_actions import MoveRaftLeaderAway
+from etcdmanager.daemon.leader._internal.keep_actions import KeepLatest, OpenRestored, RehearseKeeping, RestoreExactly
+from etcdmanager.daemon.leader._internal.stall_actions import MoveRaftLeaderAway
 from etcdmanager.etcd.responses import RaisedAlarm
 from etcdmanager.stored.control.backup_request import REASON_PRE_RESTORE, REASON_REQUEST, BackupRequest
 from etcdmanager.stored.control.claim import RestoreClaim

@@ -27,8 +27,6 @@ from etcdmanager.daemon.leader.actions import (
     describe_action,
 )
 from etcdmanager.daemon.leader.rules import (
-    _restore_keep,
-    _stalls,
     backups,
     hashes,
     lifecycle,
@@ -43,6 +41,8 @@ from etcdmanager.daemon.leader.rules import (
     space,
     versions,
 )
+from etcdmanager.daemon.leader.rules._internal import stalls
+from etcdmanager.daemon.leader.rules._keep import rules as keep_rules
 from etcdmanager.daemon.leader.rules.busy_members import wait_for_conflicting_operation
 from etcdmanager.daemon.leader.rules.paused import (
     FINISHING_RULES,
@@ -51,7 +51,7 @@ from etcdmanager.daemon.leader.rules.paused import (
     is_allowed_while_paused,
     without_unclaimed_restores,
 )
-from etcdmanager.daemon.leader.state.maintenance import _FIRST_DEFRAGMENT_BACKOFF, _MAX_DEFRAGMENT_BACKOFF
+from etcdmanager.daemon.leader.state._internal.backoff import FIRST_DEFRAGMENT_BACKOFF, MAX_DEFRAGMENT_BACKOFF
 from etcdmanager.daemon.leader.state.view import (
     ClusterView,
     NoCluster,
@@ -105,7 +105,7 @@ RESTORING_RULES: tuple[Callable[[Restoring], RuleResult], ...] = (
     restore_abort.abort_different_preparations,
     restore_abort.abort_newer_data,
     restore.note_replaced,
-    _restore_keep.rehearse_keeping,
+    keep_rules.rehearse_keeping,
     restore.fence_old_cluster,
     restore.pass_point_of_no_return,
     restore.hold_clients,
@@ -113,10 +113,10 @@ RESTORING_RULES: tuple[Callable[[Restoring], RuleResult], ...] = (
     restore.stop_go_members,
     restore.fence_differing,
     restore.verify_restored,
-    _restore_keep.keep_latest,
-    _restore_keep.restore_exactly,
-    _restore_keep.hold_restored,
-    _restore_keep.open_restored,
+    keep_rules.keep_latest,
+    keep_rules.restore_exactly,
+    keep_rules.hold_restored,
+    keep_rules.open_restored,
     restore.finish_restore,
 )
 
@@ -127,7 +127,7 @@ RUNNING_RULES: tuple[Callable[[Running], RuleResult], ...] = (
     membership.report_strangers,
     membership.report_damaged,
     membership.report_absent,
-    _stalls.report_stalled_members,
+    stalls.report_stalled_members,
     membership.report_failing_learner,
     membership.report_missing_spec,
     versions.report_missing_binaries,
@@ -146,7 +146,7 @@ RUNNING_RULES: tuple[Callable[[Running], RuleResult], ...] = (
     backups.backup_of_member,
     versions.revert_failed_member,
     membership.wait_without_quorum,
-    _stalls.move_leadership_off_stalled_member,
+    stalls.move_leadership_off_stalled_member,
     lifecycle.write_missing_marker,
     lifecycle.note_incarnation,
     peer_urls.finish_peer_urls,
@@ -180,9 +180,9 @@ RUNNING_RULES: tuple[Callable[[Running], RuleResult], ...] = (
 STORE_AWAY_RULES: tuple[Callable[[Running], RuleResult], ...] = (
     membership.report_twins,
     membership.report_absent,
-    _stalls.report_stalled_members,
+    stalls.report_stalled_members,
     membership.wait_without_quorum,
-    _stalls.move_leadership_off_stalled_member,
+    stalls.move_leadership_off_stalled_member,
     membership.wait_while_cut_off,
     membership.promote_learner,
     membership.join_learner,
@@ -311,7 +311,7 @@ def compute_retry_backoff(trouble: RepeatedFailure) -> timedelta:
 
 def _choose_backoff(failure: RepeatedFailure, action: Action) -> timedelta:
     if isinstance(action, Defragment) and not action.request and failure.action is Defragment:
-        return compute_delay(failure.count, first=_FIRST_DEFRAGMENT_BACKOFF, cap=_MAX_DEFRAGMENT_BACKOFF)
+        return compute_delay(failure.count, first=FIRST_DEFRAGMENT_BACKOFF, cap=MAX_DEFRAGMENT_BACKOFF)
     return compute_retry_backoff(failure)
 
 

@@ -21,9 +21,9 @@ from etcdmanager.daemon.member.step import check_unexplained_data
 from etcdmanager.daemon.member.storage.disk import DiskContents
 from etcdmanager.etcd.binaries import EtcdBinaries
 from etcdmanager.peering import messages as m
-from etcdmanager.peering._kept import KEEPS_LATEST, KEEPS_RECORDS
-from etcdmanager.peering._latency import RecentLatency
-from etcdmanager.peering._probe import ProgressMonitor
+from etcdmanager.peering._health.probe import ProgressMonitor
+from etcdmanager.peering._internal.kept import KEEPS_LATEST, KEEPS_RECORDS
+from etcdmanager.peering._internal.latency import RecentLatency
 from etcdmanager.peering.work import RunningWork, WorkKind
 from etcdmanager.stored.backups.restoring.restore_tool import build_binaries_report
 

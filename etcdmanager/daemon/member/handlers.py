@@ -29,7 +29,7 @@ from etcdmanager.daemon.member.operations.join_reservation import JoinReservatio
 from etcdmanager.daemon.member.runtime.local_etcd import LocalEtcd
 from etcdmanager.daemon.member.step import check_unexplained_data
 from etcdmanager.peering import messages as m
-from etcdmanager.peering._kept import KeepLatestRequest, KeptObjects
+from etcdmanager.peering._internal.kept import KeepLatestRequest, KeptObjects
 from etcdmanager.stored.backups.formats.data_directory import DataDirectory
 from etcdmanager.stored.backups.progress import ProgressCallback, ignore_progress
 from etcdmanager.stored.control.backup_request import REASON_UPSTREAM

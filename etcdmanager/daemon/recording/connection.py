@@ -35,8 +35,8 @@ class EtcdConnection:
         Raises:
             AgentError: If a file is unreadable or invalid. That can be temporary, while a certificate is being renewed.
         """
-        from etcdmanager.daemon.recording._tls_diagnosis import diagnose_connection
-        from etcdmanager.daemon.recording._tls_files import TlsSettings, load_client_tls
+        from etcdmanager.daemon.recording._tls.diagnosis import diagnose_connection
+        from etcdmanager.daemon.recording._tls.files import TlsSettings, load_client_tls
         from etcdmanager.etcd.client import EtcdClient, EtcdLogin
 
         settings = TlsSettings(

@@ -12,7 +12,7 @@ from urllib.parse import urlsplit
 
 from agents.errors import SpecError
 from agents.secret import Secret
-from etcdmanager.config._ignored_settings import suggest_variable
+from etcdmanager.config._internal.ignored_settings import suggest_variable
 from etcdmanager.config.spec import format_endpoint
 from etcdmanager.daemon.recording.connection import EtcdConnection
 

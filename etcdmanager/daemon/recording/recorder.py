@@ -1,6 +1,6 @@
 """Run a recorder, which backs up an etcd cluster that another tool runs.
 
-    connect to a member ─► check the store and the cluster ─► take the lock ─► record (`_session`)
+    connect to a member ─► check the store and the cluster ─► take the lock ─► record (`_session.watch`)
             ▲                                                       │ held            │ any error
             └────────────── stand by ◄──────────────────────────────┴─────────────────┘
 
@@ -27,14 +27,14 @@ from agents.service.ticks import sleep_until_tick
 from agents.stores.old_versions import prune_on_overwrite
 from agents.stores.protocol import REQUEST_TIMEOUT, Store
 from agents.values.backup_layout import CONTROL
-from etcdmanager.daemon.election._pace import choose_lock_client
+from etcdmanager.daemon.election._internal.pace import choose_lock_client
 from etcdmanager.daemon.leader.version_sweeper import is_superseded_by_overwrite, sweep_old_versions
-from etcdmanager.daemon.recording import _ownership, _upkeep
-from etcdmanager.daemon.recording._endpoints import ConnectedMember, EndpointSelector
-from etcdmanager.daemon.recording._lock import RecorderLock
-from etcdmanager.daemon.recording._metrics import serve_metrics
-from etcdmanager.daemon.recording._session import LOCK_LOST, RecorderParts, RecordingSession
-from etcdmanager.daemon.recording._state import RecorderState, build_recorder_status, list_problems
+from etcdmanager.daemon.recording._session import ownership, upkeep
+from etcdmanager.daemon.recording._session.endpoints import ConnectedMember, EndpointSelector
+from etcdmanager.daemon.recording._session.lock import RecorderLock
+from etcdmanager.daemon.recording._session.metrics import serve_metrics
+from etcdmanager.daemon.recording._session.state import RecorderState, build_recorder_status, list_problems
+from etcdmanager.daemon.recording._session.watch import LOCK_LOST, RecorderParts, RecordingSession
 from etcdmanager.daemon.recording.settings import RecorderSettings
 from etcdmanager.stored.backups.storage.store import BackupStore
 from etcdmanager.stored.control.backup_store import open_backup_store
@@ -89,7 +89,7 @@ class _Recorder:
         self._state = RecorderState(name=settings.name, backup_interval=settings.backup_interval)
         self._copies = SecondaryStoreController(
             url=settings.copy_store_url,
-            open_second=lambda: _upkeep.open_secondary_store(settings, self._backups),
+            open_second=lambda: upkeep.open_secondary_store(settings, self._backups),
             leading=lambda: self._state.is_active,
             clock=self._clock,
         )
@@ -128,11 +128,11 @@ class _Recorder:
     async def _claim_store(self, store: Store) -> None:
         settings = self._settings
         try:
-            await asyncio.to_thread(_ownership.claim_store, store, settings.environment)
-        except _ownership.UnclaimedBackupsError as refusal:
+            await asyncio.to_thread(ownership.claim_store, store, settings.environment)
+        except ownership.UnclaimedBackupsError as refusal:
             async with (await self._endpoints.connect()).client as client:
-                live = await _ownership.observe_cluster(client)
-            await asyncio.to_thread(_ownership.adopt_store, store, refusal, live, adopted=settings.adopted_cluster)
+                live = await ownership.observe_cluster(client)
+            await asyncio.to_thread(ownership.adopt_store, store, refusal, live, adopted=settings.adopted_cluster)
         self._is_store_claimed = True
 
     async def _record_or_stand_by(self) -> None:
@@ -141,10 +141,7 @@ class _Recorder:
             try:
                 await self._record_if_possible()
             except AgentError as error:
-                if (
-                    error.code in {_ownership.STORE_IN_USE, _ownership.ANOTHER_CLUSTER}
-                    and not self._has_matched_cluster
-                ):
+                if error.code in {ownership.STORE_IN_USE, ownership.ANOTHER_CLUSTER} and not self._has_matched_cluster:
                     raise
                 self._report_error(error)
                 delay = await self._step_aside(error)
@@ -216,14 +213,14 @@ class _Recorder:
     async def _check_ownership(self, member: ConnectedMember, *, may_update: bool) -> None:
         """Raise RefusedError unless the store is this cluster's. With `may_update`, also update the marker."""
         store = self._backups.store
-        live = await _ownership.observe_cluster(member.client)
+        live = await ownership.observe_cluster(member.client)
 
         def check() -> None:
-            _ownership.require_no_manager(store)
+            ownership.require_no_manager(store)
             is_encrypted = bool(self._settings.keys().keys)
-            recorded = _ownership.require_same_cluster(store, live, adopted=self._settings.adopted_cluster)
+            recorded = ownership.require_same_cluster(store, live, adopted=self._settings.adopted_cluster)
             if may_update:
-                _ownership.remember_cluster(store, recorded, live, is_encrypted=is_encrypted)
+                ownership.remember_cluster(store, recorded, live, is_encrypted=is_encrypted)
 
         await asyncio.to_thread(check)
         self._has_matched_cluster = True
@@ -271,15 +268,15 @@ class _Recorder:
                 continue
             published = content
             published_at = self._clock.monotonic()
-            state.certificates = await asyncio.to_thread(_upkeep.read_certificate_expiry, self._settings.connection)
-            refusal = _ownership.STORE_IN_USE in problems
+            state.certificates = await asyncio.to_thread(upkeep.read_certificate_expiry, self._settings.connection)
+            refusal = ownership.STORE_IN_USE in problems
             try:
                 if is_recording:
                     state.drill = await asyncio.to_thread(none_on_error, AgentError, DrillFile(self._control).read)
                     is_recording = state.is_active and state.deltas.lineage is not None
                 if not refusal and (is_recording or ("recording" in state.problems and self._is_lock_available)):
                     document = build_recorder_status(state, now)
-                    await asyncio.to_thread(_upkeep.write_status, self._control, document, is_recording=is_recording)
+                    await asyncio.to_thread(upkeep.write_status, self._control, document, is_recording=is_recording)
             except AgentError as error:
                 log.debug("failed to write the status: %s", error)
 
@@ -292,7 +289,7 @@ class _Recorder:
                 continue
             now = self._clock.now()
             try:
-                await asyncio.to_thread(_upkeep.clean_up_store, self._backups, self._settings.retention, now)
+                await asyncio.to_thread(upkeep.clean_up_store, self._backups, self._settings.retention, now)
             except AgentError as error:
                 log.warning("failed to delete expired backups and merge deltas: %s", error)
                 state.set_problem("cleanup", error, now)

@@ -15,7 +15,7 @@ from typing import Annotated
 from agents.codec.encode import encode
 from agents.codec.fields import FieldFormat
 from agents.values.transfers import format_transfer
-from etcdmanager.peering._latency import RecentLatency
+from etcdmanager.peering._internal.latency import RecentLatency
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

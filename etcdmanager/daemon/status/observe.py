@@ -20,7 +20,7 @@ from etcdmanager.daemon.election.controller import LockController
 from etcdmanager.daemon.election.method import Election
 from etcdmanager.daemon.leader.delta_controller import DeltaController
 from etcdmanager.daemon.leader.loop import LeaderLoop
-from etcdmanager.daemon.member._settings_restart import SettingsRestarter
+from etcdmanager.daemon.member._internal.settings_restart import SettingsRestarter
 from etcdmanager.daemon.member.handlers import MemberHandlers
 from etcdmanager.daemon.member.replication import BackupReplication
 from etcdmanager.daemon.member.tls.inventory import MemberCertificate, inspect_certificates, iter_expected_certificates

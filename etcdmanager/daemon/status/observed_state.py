@@ -14,7 +14,7 @@ from etcdmanager.daemon.election.lock_record import LockRecord
 from etcdmanager.daemon.leader.loop import LeaderLoopStatus
 from etcdmanager.daemon.leader.state.view import ClusterView
 from etcdmanager.daemon.member.tls.inventory import MemberCertificate
-from etcdmanager.peering._health import is_healthy
+from etcdmanager.peering._health.verdict import is_healthy
 from etcdmanager.peering.gossip import PeerHealth
 from etcdmanager.peering.messages import MemberDescription
 from etcdmanager.stored.control.drills import DrillResult

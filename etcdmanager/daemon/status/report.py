@@ -27,7 +27,7 @@ from etcdmanager.daemon.status.advice import insert_cluster_name, strip_kops_hin
 from etcdmanager.daemon.status.observed_state import ObservedState, is_member_ready
 from etcdmanager.daemon.status.waiting import collect_wait_reasons
 from etcdmanager.etcd.responses import Member, parse_alarms
-from etcdmanager.peering._health import STALL_DESCRIPTION, is_stalled
+from etcdmanager.peering._health.verdict import STALL_DESCRIPTION, is_stalled
 from etcdmanager.peering.messages import MemberDescription
 from etcdmanager.stored.control.leader_report import LeaderReport
 from etcdmanager.stored.deltas.collect import DeltaCollectorStatus

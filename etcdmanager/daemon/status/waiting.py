@@ -11,11 +11,11 @@ from datetime import datetime, timedelta
 from agents.service.status import WaitingEntry
 from etcdmanager.daemon.election.controller import LockAccessStatus
 from etcdmanager.daemon.leader.actions import Notice, Wait
-from etcdmanager.daemon.status._slow_disk import slow_disk_wait_reasons
+from etcdmanager.daemon.status._internal.slow_disk import slow_disk_wait_reasons
 from etcdmanager.daemon.status.advice import hint_for_error
 from etcdmanager.daemon.status.observed_state import ObservedState
 from etcdmanager.daemon.status.read import _MEMBERS_NOT_OBSERVED
-from etcdmanager.peering._health import STALL_CODE, STALL_DESCRIPTION, STALL_HINT, is_stalled
+from etcdmanager.peering._health.verdict import STALL_CODE, STALL_DESCRIPTION, STALL_HINT, is_stalled
 from etcdmanager.stored.deltas.collect import DeltaCollectorStatus
 from etcdmanager.stored.replication.secondary_store import SecondaryStoreStatus
 from etcdmanager.stored.replication.spool import SpoolStatus

@@ -19,10 +19,11 @@ from urllib.parse import quote
 from agents.codec.documents import parse_json
 from agents.errors import NotFoundError, SpecError, TransientError, VerificationError, none_on_error
 from agents.kube.api import Document, KubeApi
-from etcdmanager.object_history.apiserver._encryption import KMS_HINT
+from etcdmanager.object_history.apiserver._internal.encryption import KMS_HINT
+from etcdmanager.object_history.apiserver._internal.errors import NotAnObjectError
 from etcdmanager.object_history.apiserver.locate import ENCRYPTION_HINT, ApiServerSetup
 from etcdmanager.object_history.objects.names import ObjectKey, parse_object_key
-from etcdmanager.stored.backups.contents._cbor import convert_to_json
+from etcdmanager.stored.backups.contents._internal.cbor import convert_to_json
 from etcdmanager.stored.backups.contents.kubernetes_value import describe_value, is_encrypted, is_protobuf
 from etcdmanager.stored.backups.formats.keyspace import StoredValue, format_key
 from etcdmanager.stored.backups.scratch_directory import scratch_directory
@@ -44,10 +45,6 @@ class DecryptionError(SpecError):
     """The encryption configuration lacks the key of a value. It may still have the keys of other values."""
 
     code = "encryption-config-needed"
-
-
-class _NotAnObjectError(SpecError, VerificationError):
-    """A plain etcd key was to be decoded, which is a usage error. Older callers catch VerificationError."""
 
 
 @contextmanager
@@ -156,7 +153,7 @@ def _parse_key(stored: StoredValue) -> ObjectKey:
 
 def _make_not_an_object_error(stored: StoredValue) -> VerificationError:
     # Only under the key of an object is any other value a sign of corruption.
-    kind = VerificationError if parse_object_key(stored.key) else _NotAnObjectError
+    kind = VerificationError if parse_object_key(stored.key) else NotAnObjectError
     return kind(
         f"{format_key(stored.key)} is not a Kubernetes API object: found {describe_value(stored.value)}",
         code="object-undecodable",

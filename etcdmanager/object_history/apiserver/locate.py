@@ -19,7 +19,7 @@ from agents.host.os_errors import translate_os_errors
 from agents.secret import Secret
 from agents.values.versions import Version
 from etcdmanager.etcd.binaries import EtcdBinaryFinder
-from etcdmanager.object_history.apiserver._image_binary import copy_binary_from_image
+from etcdmanager.object_history.apiserver._internal.image_binary import copy_binary_from_image
 from etcdmanager.object_history.apiserver.distributions import ROOT, find_k3s_encryption_config, find_static_pod
 from etcdmanager.object_history.apiserver.static_pod import (
     PROGRAM,

@@ -12,8 +12,8 @@ from datetime import UTC, datetime
 from functools import cache
 from typing import Any
 
-from etcdmanager.stored.backups.contents._cbor import convert_to_json
-from etcdmanager.stored.backups.contents._message_classes import build_message_classes
+from etcdmanager.stored.backups.contents._internal.cbor import convert_to_json
+from etcdmanager.stored.backups.contents._internal.message_classes import build_message_classes
 
 _ENVELOPE = b"k8s\0"
 #: The fields that are read, as `name:number:type`. A star marks a repeated field. The numbers are those of

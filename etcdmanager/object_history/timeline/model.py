@@ -9,7 +9,6 @@ from typing import Protocol
 
 from agents.values.timestamps import format_second
 from etcdmanager.stored.backups.formats.keyspace import StoredValue
-from etcdmanager.stored.deltas._periods import Gap
 from etcdmanager.stored.deltas.chain import DeltaChainId
 
 #: An inclusive limit of a range: a time, a revision, or None for no limit.
@@ -88,18 +87,6 @@ class HistoryGap:
         )
         problem = "times are approximate" if self.kind is GapKind.UNDATED else "the history is incomplete"
         return f"{problem}{period or ''}: {self.reason}"
-
-
-def _convert_gap(gap: Gap) -> HistoryGap:
-    return HistoryGap(
-        kind=GapKind(gap.cause.value),
-        reason=gap.reason,
-        start=gap.start,
-        end=gap.end,
-        first_revision=gap.first_revision,
-        last_revision=gap.last_revision,
-        precedes_recording=gap.precedes_recording,
-    )
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -13,14 +13,14 @@ from pathlib import Path
 
 from agents.errors import AgentError, NotFoundError, SpecError, none_on_error
 from agents.values.timestamps import format_second
-from etcdmanager.object_history.timeline._changes import iter_changes
-from etcdmanager.object_history.timeline._points import (
+from etcdmanager.object_history.timeline._internal.changes import iter_changes
+from etcdmanager.object_history.timeline._internal.points import (
     find_equivalent_point,
     find_latest_state,
     find_point_by_revision,
     find_point_by_time,
 )
-from etcdmanager.object_history.timeline._state import OverlaidKeyspace, open_full_backup
+from etcdmanager.object_history.timeline._internal.state import OverlaidKeyspace, open_full_backup
 from etcdmanager.object_history.timeline.extent import HistoryExtent
 from etcdmanager.object_history.timeline.model import (
     Bound,
@@ -31,9 +31,9 @@ from etcdmanager.object_history.timeline.model import (
     TimedChange,
     TimelinePoint,
 )
-from etcdmanager.stored.backups.storage._corruption import retry_without_corrupt_backups
+from etcdmanager.stored.backups.storage._internal.corruption import retry_without_corrupt_backups
 from etcdmanager.stored.backups.storage.store import BackupStore
-from etcdmanager.stored.deltas._periods import WriterReport
+from etcdmanager.stored.deltas._periods.find import WriterReport
 from etcdmanager.stored.deltas.chain import DeltaChainId
 from etcdmanager.stored.deltas.point_in_time import RestorePointFinder, parse_restore_point
 from etcdmanager.stored.deltas.segment import Change, KeyFilter

@@ -13,7 +13,7 @@ from agents.errors import AgentError
 from agents.values.durations import parse_human_duration
 from etcdmanager.object_history.objects.names import join_object_arguments, resolve_selector
 from etcdmanager.object_history.timeline.timeline import parse_bound
-from etcdmanager.object_history.undelete._live import read_revision
+from etcdmanager.object_history.undelete._internal.live import read_revision
 from etcdmanager.object_history.undelete.client import ParallelClient
 from etcdmanager.object_history.undelete.model import Document
 from etcdmanager.object_history.undelete.request import Request

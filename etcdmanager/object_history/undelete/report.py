@@ -10,18 +10,18 @@ from collections.abc import Collection, Iterable, Sequence
 from agents.cli.tables import format_table
 from agents.values._counts import count_of
 from etcdmanager.object_history.objects.names import ObjectKey
-from etcdmanager.object_history.undelete._executor import Outcome
+from etcdmanager.object_history.undelete._cluster.executor import Outcome
+from etcdmanager.object_history.undelete._cluster.survivors import Survivor
+from etcdmanager.object_history.undelete._cluster.terminating import StuckDeletion
+from etcdmanager.object_history.undelete._internal.volumes import RETAIN_PATCH
 from etcdmanager.object_history.undelete._kinds import handler_for
-from etcdmanager.object_history.undelete._report_disks import describe_erased_disks
-from etcdmanager.object_history.undelete._report_existing import (
+from etcdmanager.object_history.undelete._report.disks import describe_erased_disks
+from etcdmanager.object_history.undelete._report.existing import (
     describe_left_volume,
     format_diff,
     list_undo_commands,
 )
-from etcdmanager.object_history.undelete._search import SearchResult
-from etcdmanager.object_history.undelete._survivors import Survivor
-from etcdmanager.object_history.undelete._terminating import StuckDeletion
-from etcdmanager.object_history.undelete._volumes import RETAIN_PATCH
+from etcdmanager.object_history.undelete._search.find import SearchResult
 from etcdmanager.object_history.undelete.model import (
     Action,
     Plan,

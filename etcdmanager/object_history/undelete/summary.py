@@ -11,14 +11,14 @@ from pathlib import Path
 from agents.errors import AgentError
 from etcdmanager.object_history.objects.metadata import read_metadata
 from etcdmanager.object_history.timeline.timeline import Bound, Timeline
-from etcdmanager.object_history.undelete._decoding import DecodedValues
-from etcdmanager.object_history.undelete._deletions import list_all_deletions
-from etcdmanager.object_history.undelete._history import HistoryReader
-from etcdmanager.object_history.undelete._incidents import DeletedObjects, count_types
+from etcdmanager.object_history.undelete._internal.deletions import list_all_deletions
+from etcdmanager.object_history.undelete._internal.incidents import DeletedObjects, count_types
+from etcdmanager.object_history.undelete._search.decoding import DecodedValues
+from etcdmanager.object_history.undelete._search.history import HistoryReader
 from etcdmanager.object_history.undelete.model import Document
 from etcdmanager.object_history.undelete.scope import Scope
 from etcdmanager.object_history.undelete.suggestion import IncidentSummary, describe_incidents
-from etcdmanager.stored.backups.contents._cbor import convert_to_json
+from etcdmanager.stored.backups.contents._internal.cbor import convert_to_json
 from etcdmanager.stored.backups.contents.kubernetes_value import (
     is_encrypted,
     is_protobuf,

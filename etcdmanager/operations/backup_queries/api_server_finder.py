@@ -18,7 +18,7 @@ from etcdmanager.object_history.apiserver.distributions import find_static_pod
 from etcdmanager.object_history.apiserver.locate import ApiServerOptions, ApiServerSetup, locate_api_server
 from etcdmanager.object_history.objects.resource_types import BUILT_IN_TYPES
 from etcdmanager.object_history.timeline.timeline import Timeline
-from etcdmanager.operations.backup_queries._retired_keys import add_retired_keys
+from etcdmanager.operations.backup_queries._internal.retired_keys import add_retired_keys
 from etcdmanager.operations.backup_queries.open_backup import BackupAccess
 from etcdmanager.operations.target.target import Target
 from etcdmanager.programs.releases import KUBE_APISERVER, parse_release_version

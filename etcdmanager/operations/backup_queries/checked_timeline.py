@@ -7,10 +7,11 @@ from datetime import UTC, datetime
 
 from etcdmanager.daemon.status.read import STALE_AFTER, ClusterReport
 from etcdmanager.daemon.status.store_damage import get_reported_end, read_report_if_any
-from etcdmanager.object_history.timeline.model import GapKind, HistoryGap, TimelinePoint, _convert_gap
+from etcdmanager.object_history.timeline._internal.gaps import convert_gap
+from etcdmanager.object_history.timeline.model import GapKind, HistoryGap, TimelinePoint
 from etcdmanager.object_history.timeline.timeline import Timeline, parse_bound
 from etcdmanager.stored.backups.storage.store import BackupStore
-from etcdmanager.stored.deltas._periods import WriterReport, describe_deleted_end
+from etcdmanager.stored.deltas._periods.find import WriterReport, describe_deleted_end
 from etcdmanager.stored.deltas.store import DeltaStore
 
 
@@ -36,7 +37,7 @@ class CheckedTimeline(Timeline):
             if gap and gap.loses_changes and (point.revision < last or point.time < chain.started_at):
                 return replace(point, gap=replace(gap, first_revision=point.revision + 1))
             if is_latest and point.revision < last and self._stored != self._recorded:
-                return replace(point, gap=_convert_gap(describe_deleted_end(point.revision, last)))
+                return replace(point, gap=convert_gap(describe_deleted_end(point.revision, last)))
         if is_latest and point.gap is None and self._report and self._report.stopped:
             gap = HistoryGap(kind=GapKind.MISSING, reason=self._report.stopped, start=self._report.at)
             return replace(point, gap=gap)

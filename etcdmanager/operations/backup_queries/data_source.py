@@ -14,7 +14,7 @@ from etcdmanager.object_history.timeline.timeline import HistoryGap, Timeline, p
 from etcdmanager.operations.backup_queries.checked_timeline import CheckedTimeline
 from etcdmanager.operations.backup_queries.open_backup import BackupAccess, is_file_source
 from etcdmanager.operations.target.target import Target
-from etcdmanager.stored.backups.storage._corruption import retry_without_corrupt_backups
+from etcdmanager.stored.backups.storage._internal.corruption import retry_without_corrupt_backups
 from etcdmanager.stored.backups.storage.selection import LATEST_ALIASES
 
 if TYPE_CHECKING:

@@ -18,7 +18,7 @@ from etcdmanager.object_history.objects.names import (
     resolve_selector,
 )
 from etcdmanager.operations.backup_queries.key_escapes import parse_key
-from etcdmanager.stored.backups.contents._cbor import convert_to_json
+from etcdmanager.stored.backups.contents._internal.cbor import convert_to_json
 from etcdmanager.stored.backups.formats.keyspace import format_key
 
 if TYPE_CHECKING:

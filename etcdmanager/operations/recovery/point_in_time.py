@@ -217,7 +217,7 @@ def _materialize_backup(
     import asyncio
 
     from agents.clock import SystemClock
-    from etcdmanager.stored.deltas._fallback import read_from_intact_base
+    from etcdmanager.stored.deltas._internal.fallback import read_from_intact_base
     from etcdmanager.stored.deltas.materialize import PointInTimeBackupBuilder
 
     builder = PointInTimeBackupBuilder(

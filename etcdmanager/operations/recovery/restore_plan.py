@@ -20,8 +20,8 @@ from etcdmanager.daemon.status.upstream import (
     has_native_manager_led,
 )
 from etcdmanager.etcd.quorum import quorum_size
-from etcdmanager.operations.recovery._encryption_check import check_keys_are_readable, read_keys_after_rotation
-from etcdmanager.operations.recovery._keyset_check import warn_about_distrusted_keys
+from etcdmanager.operations.recovery._key_checks.encryption import check_keys_are_readable, read_keys_after_rotation
+from etcdmanager.operations.recovery._key_checks.keysets import warn_about_distrusted_keys
 from etcdmanager.operations.recovery.point_in_time import PointInTimePlan
 from etcdmanager.operations.recovery.restore_checks import RestoreCheckResult, RestoreOverrides, check_restore
 from etcdmanager.operations.recovery.upstream_restore import check_upstream_version
@@ -219,7 +219,7 @@ def _find_later_deltas(
 
     Return None if there are no such deltas, or if the chosen backup (`listed`) is not the newest one.
     """
-    from etcdmanager.stored.deltas._read_periods import read_periods
+    from etcdmanager.stored.deltas._periods.read import read_periods
     from etcdmanager.stored.deltas.point_in_time import _list_windows
 
     if listed != backups.resolve("latest", stored):

@@ -27,13 +27,13 @@ from agents.errors import (
     VerificationError,
     none_on_error,
 )
-from agents.stores._concurrent import RequestBatch
-from etcdmanager.daemon.election._pace import is_for_slow_store
+from agents.stores._internal.concurrent import RequestBatch
+from etcdmanager.daemon.election._internal.pace import is_for_slow_store
 from etcdmanager.daemon.status.read import ClusterReport, read_report
 from etcdmanager.operations.recovery.cancel import cancel_queued_restore
 from etcdmanager.operations.target.leader_requests import BackupWaitCallback, poll_for_backup, poll_for_response
 from etcdmanager.operations.target.target import Target
-from etcdmanager.stored.backups.storage._corruption import CorruptBackupError
+from etcdmanager.stored.backups.storage._internal.corruption import CorruptBackupError
 from etcdmanager.stored.control.backup_request import BackupResponse
 from etcdmanager.stored.control.progress import RestoreProgressReport
 from etcdmanager.stored.control.receipt import RestoreFailure, RestoreReceipt

@@ -10,7 +10,7 @@
 However they are selected, a node's own store and its secondary store are accessed with the credentials in that file,
 unless the process's environment provides credentials.
 
-`_kops_state` has the defaults for --state and --name. The keys for encrypted backups come from --key-file,
+`_internal.kops_state` has the defaults for --state and --name. The keys for encrypted backups come from --key-file,
 ETCD_MANAGER_BACKUP_ENCRYPTION_KEY_FILE or the node's configuration.
 """
 
@@ -26,13 +26,13 @@ from agents.stores.url import open_store
 from agents.values.backup_layout import CONTROL
 from etcdmanager.config.spec import KOPS_CLUSTERS, kops_cluster_from_url, lookup_kops_etcd_cluster, manager_unit_name
 from etcdmanager.config.wake_socket import wake_socket_path
-from etcdmanager.operations.target._kops_state import (
+from etcdmanager.operations.target._internal.kops_state import (
     KopsCluster,
     default_store_url,
     find_backup_store_in_state,
     select_kops_cluster,
 )
-from etcdmanager.operations.target._setting_warnings import log_misspelled_variables
+from etcdmanager.operations.target._internal.setting_warnings import log_misspelled_variables
 from etcdmanager.operations.target.node_settings import (
     environment_for_store,
     list_local_etcd_clusters,

@@ -11,10 +11,10 @@ from agents.errors import AgentError, NotFoundError, none_on_error
 from agents.host.local import LocalHost
 from agents.host.os_errors import translate_os_errors
 from agents.stores.url import open_store
-from etcdmanager.config._former_names import keep_former_names
+from etcdmanager.config._internal.former_names import keep_former_names
 from etcdmanager.config.flags import _list_warnings, load_manager_config
 from etcdmanager.config.spec import ManagerConfig
-from etcdmanager.operations.target._setting_warnings import log_once
+from etcdmanager.operations.target._internal.setting_warnings import log_once
 from etcdmanager.operations.target.node_settings import manager_config_path
 from etcdmanager.operations.target.target import Target
 

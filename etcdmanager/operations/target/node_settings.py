@@ -8,7 +8,7 @@ from pathlib import Path
 
 from agents.errors import AgentError, SpecError, none_on_error
 from etcdmanager.config.spec import KOPS_CLUSTERS, with_secondary_store_overrides
-from etcdmanager.operations.target._setting_warnings import log_once
+from etcdmanager.operations.target._internal.setting_warnings import log_once
 from etcdmanager.operations.target.store_urls import is_same_url
 
 #: Path of a manager's configuration file. nodeup writes one for each etcd cluster on a control-plane node.
@@ -62,7 +62,7 @@ def read_local_settings(etcd: str, path: str, *, needed: bool) -> tuple[Mapping[
 def _check_manager_file(content: bytes, path: str) -> str:
     """Log the warnings about a manager's file. Return the manager's cluster name, or "" if it could not start."""
     from agents.host.local import LocalHost
-    from etcdmanager.config._former_names import keep_former_names
+    from etcdmanager.config._internal.former_names import keep_former_names
     from etcdmanager.config.flags import _list_warnings, _read_document, load_manager_config
 
     text = content.decode(errors="replace")
@@ -93,7 +93,7 @@ def read_recorder_settings(etcd: str, *, root: Path = Path("/")) -> tuple[Mappin
 
 def _check_recorder_file(etcd: str, *, root: Path = Path("/"), key_file: str = "") -> tuple[str, ...]:
     """Return the warnings about the file of this node's recorder, or none if there is no readable file."""
-    from etcdmanager.config._recorder_variables import check_recorder_file
+    from etcdmanager.config._internal.recorder_variables import check_recorder_file
 
     path = _recorder_file_path(etcd, root)
     try:

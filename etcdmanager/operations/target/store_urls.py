@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from etcdmanager.config.spec import _kops_config_base_from_url, kops_cluster_from_url
+from etcdmanager.config._internal.kops_url import kops_config_base_from_url
+from etcdmanager.config.spec import kops_cluster_from_url
 
 #: The prefix that kops puts before the cluster name in --dns-suffix.
 INTERNAL_DNS_PREFIX = ".internal."
@@ -31,4 +32,4 @@ def infer_kops_cluster(url: str, dns_suffix: str) -> str:
 
 def config_base_from_url(url: str) -> str:
     """Return the cluster's directory if the backup store is at kops' default location below it, and otherwise ""."""
-    return _kops_config_base_from_url(url)
+    return kops_config_base_from_url(url)

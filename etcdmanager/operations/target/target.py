@@ -9,10 +9,11 @@ from datetime import UTC, datetime
 from typing import TYPE_CHECKING
 
 from agents.errors import AgentError, none_on_error
-from agents.stores.protocol import _SHORT_REQUEST_TIMEOUT, Store
+from agents.stores._internal.timeouts import SHORT_REQUEST_TIMEOUT
+from agents.stores.protocol import Store
 from etcdmanager.config.spec import kops_cluster_from_url
 from etcdmanager.config.wake_socket import send_wakeup
-from etcdmanager.stored.backups.storage._corruption import CorruptionLog
+from etcdmanager.stored.backups.storage._internal.corruption import CorruptionLog
 
 if TYPE_CHECKING:
     from etcdmanager.stored.backups.storage.store import BackupStore
@@ -20,7 +21,7 @@ if TYPE_CHECKING:
 
 #: Store request timeout for status commands, which should report an unresponsive store quickly. Managers use the same
 #: timeout for the leader lock, so no manager can be the leader if the store is slower.
-STATUS_REQUEST_TIMEOUT = _SHORT_REQUEST_TIMEOUT
+STATUS_REQUEST_TIMEOUT = SHORT_REQUEST_TIMEOUT
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

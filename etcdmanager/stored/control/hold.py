@@ -12,14 +12,12 @@ from dataclasses import dataclass
 from datetime import datetime
 
 from agents.codec.fields import Int64
+from etcdmanager.stored.control._internal.hold_limit import MAX_HOLD_SECONDS
 
 #: The lease duration of Kubernetes' components and of controller-runtime.
 _DEFAULT_LEASE_SECONDS = 15
 #: Time for a controller to exit after it has given up its Lease.
 _EXIT_SECONDS = 3
-#: kubelet kills the API server after 70 s without etcd (eight failed probes, 10 s apart). gRPC's backoff makes the API
-#: server try to reconnect at about 26, 43 and 70 s, so etcd must be back well before the attempt at 43 s.
-_MAX_HOLD_SECONDS = 30
 #: A Lease that expired this long ago was left by a controller that no longer runs. The margin allows for clock skew.
 _ABANDONED_SECONDS = 600
 #: Leases that elect no controller: the heartbeats of kubelets and API servers, and protokube's locks for single tasks.
@@ -79,8 +77,8 @@ def plan_hold(leases: Iterable[ControllerLease], now: datetime) -> ClientHold | 
     # One clock that is ahead, whether the local one or a holder's, must not make the other Leases look abandoned.
     latest = min(now.timestamp(), max(lease.renewed_at for lease in elections))
     active = [lease for lease in elections if latest - lease.renewed_at <= lease.duration_seconds + _ABANDONED_SECONDS]
-    covered = [lease.duration_seconds for lease in active if lease.duration_seconds <= _MAX_HOLD_SECONDS]
+    covered = [lease.duration_seconds for lease in active if lease.duration_seconds <= MAX_HOLD_SECONDS]
     return ClientHold(
-        seconds=min(max([_DEFAULT_LEASE_SECONDS, *covered]) + _EXIT_SECONDS, _MAX_HOLD_SECONDS),
-        longer_leases=tuple(lease for lease in active if lease.duration_seconds > _MAX_HOLD_SECONDS),
+        seconds=min(max([_DEFAULT_LEASE_SECONDS, *covered]) + _EXIT_SECONDS, MAX_HOLD_SECONDS),
+        longer_leases=tuple(lease for lease in active if lease.duration_seconds > MAX_HOLD_SECONDS),
     )

@@ -12,7 +12,6 @@ import logging
 import secrets
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass
 from datetime import datetime, timedelta
 
 from agents.clock import Clock
@@ -25,6 +24,7 @@ from etcdmanager.stored.backups.storage.reader import CLOCK_SKEW_TOLERANCE
 from etcdmanager.stored.backups.storage.store import MANIFEST_READ_CONCURRENCY, BackupStore, ListedBackup
 from etcdmanager.stored.control.backup_request import REASON_DELTAS, BackupRequest
 from etcdmanager.stored.control.store import ControlStore
+from etcdmanager.stored.deltas._internal.corrupt_base import CorruptBase
 from etcdmanager.stored.deltas.chain import BaseBackup, DeltaChainId, backup_belongs_to_chain, last_reachable_revision
 from etcdmanager.stored.deltas.store import DeltaStore
 
@@ -50,29 +50,12 @@ class DeltasLostError(NotFoundError):
     """The store has lost deltas without which the later ones of their chain cannot be restored."""
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class _CorruptBase:
-    """A full backup to which deltas cannot be applied, because it is corrupt."""
-
-    listed: ListedBackup
-    #: None if the manifest is invalid or unreadable.
-    manifest: BackupManifest | None
-    problem: str
-
-    def may_be_base_of(self, lineage: DeltaChainId, revision: int) -> bool:
-        """Return whether the backup could be the base of a revision if it were intact."""
-        return self.listed.taken_at >= lineage.started_at and (
-            self.manifest is None
-            or (self.manifest.cluster_id == lineage.cluster_id and self.manifest.revision <= revision)
-        )
-
-
 def iter_base_backups(
     backups: BackupStore,
     *,
     since: datetime | None = None,
     unreadable: dict[ListedBackup, AccessError] | None = None,
-    corrupt: list[_CorruptBase] | None = None,
+    corrupt: list[CorruptBase] | None = None,
 ) -> Iterator[BaseBackup]:
     """Yield the verified full backups whose manifests record a cluster and a revision, newest first.
 
@@ -97,7 +80,7 @@ def iter_base_backups(
                     problem = problem or "its manifest is invalid"
                 if problem:
                     if corrupt is not None:
-                        corrupt.append(_CorruptBase(listed=listed, manifest=manifest, problem=problem))
+                        corrupt.append(CorruptBase(listed=listed, manifest=manifest, problem=problem))
                 elif manifest is not None and manifest.revision and is_verified_and_intact(listed, manifest):
                     yield BaseBackup(
                         name=listed.text,

@@ -4,12 +4,12 @@
             ▲                                                                  │
             └────────────────────── an error: restart ◄────────────────────────┘
 
-The watch and the uploads run separately, so that a change's time does not depend on the store (see `deltas._receiver`).
+The watch and the uploads run separately, so that a change's time does not depend on the store (see `_recording`).
 An upload that fails temporarily is retried, because a new watch would get the changes again, but not their times.
 Heartbeats wait longer (see `deltas.buffer`). The buffer is also written when the manager stops or loses leadership.
 
 If the collector dies, only its buffer is lost, and etcd still has those changes until the next compaction (five minutes
-with Kubernetes). If they were compacted, if etcd's history has forked from the chain (see `deltas._forks`), if the
+with Kubernetes). If they were compacted, if etcd's history has forked from the chain (see `_recording.forks`), if the
 store has lost deltas, or if no chain exists yet, a new delta chain starts at the current revision. A chain cannot be
 restored until it has a full backup (see `deltas.base_backups`). Two collectors that run at once write the same changes.
 """
@@ -32,8 +32,8 @@ from etcdmanager.stored.backups.formats.manifest import BackupManifest
 from etcdmanager.stored.backups.storage.listing import correct_timestamp
 from etcdmanager.stored.backups.storage.reader import CLOCK_SKEW_TOLERANCE
 from etcdmanager.stored.backups.storage.store import BackupStore
-from etcdmanager.stored.deltas._change_clock import ChangeClock
-from etcdmanager.stored.deltas._forks import (
+from etcdmanager.stored.deltas._internal.change_clock import ChangeClock
+from etcdmanager.stored.deltas._recording.forks import (
     differs_from_backup,
     differs_from_changes,
     read_last_changes,
@@ -48,7 +48,7 @@ from etcdmanager.stored.deltas.store import DeltaStore, ListedDelta
 if TYPE_CHECKING:
     from etcdmanager.etcd.client import EtcdClient
     from etcdmanager.etcd.responses import MemberStatus
-    from etcdmanager.stored.deltas._receiver import ChangeReceiver
+    from etcdmanager.stored.deltas._recording.receiver import ChangeReceiver
 
 log = logging.getLogger(__name__)
 
@@ -204,7 +204,7 @@ class DeltaCollector:
         await self._watch(client, start, member)
 
     async def _watch(self, client: EtcdClient, start: _WatchStart, member: MemberStatus) -> None:
-        from etcdmanager.stored.deltas._receiver import ChangeReceiver
+        from etcdmanager.stored.deltas._recording.receiver import ChangeReceiver
 
         log.log(
             logging.DEBUG if self.news.problem else logging.INFO,

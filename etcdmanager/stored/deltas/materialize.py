@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING
 from agents.clock import Clock
 from agents.errors import NotFoundError, VerificationError
 from etcdmanager.config.spec import ClusterSpec
-from etcdmanager.etcd._disk_space import SCRATCH_HINT, WAL_FILE_BYTES, SpaceNeed, require_space
+from etcdmanager.etcd._internal.disk_space import SCRATCH_HINT, WAL_FILE_BYTES, SpaceNeed, require_space
 from etcdmanager.etcd.responses import KeyValue
 from etcdmanager.peering.messages import OperationProgress, TakenBackup
 from etcdmanager.stored.backups.formats.manifest import POINT_IN_TIME
@@ -26,7 +26,7 @@ from etcdmanager.stored.backups.restoring.scratch_etcd import run_etcd_from_back
 from etcdmanager.stored.backups.storage.store import BackupStore
 from etcdmanager.stored.backups.taking.take import BackupParameters, BackupTaker
 from etcdmanager.stored.deltas import chain
-from etcdmanager.stored.deltas._replay_leases import ReplayLeases
+from etcdmanager.stored.deltas._internal.replay_leases import ReplayLeases
 from etcdmanager.stored.deltas.point_in_time import RestorePoint
 from etcdmanager.stored.deltas.segment import Change, DeltaSegment, iter_transactions
 from etcdmanager.stored.deltas.store import DeltaStore

@@ -14,9 +14,11 @@ from etcdmanager.stored.backups.storage.store import BackupStore, ListedBackup
 from etcdmanager.stored.control.backup_name import BackupName
 from etcdmanager.stored.control.restore_command import BackupPosition
 from etcdmanager.stored.deltas import chain
-from etcdmanager.stored.deltas._chain_reader import ChainPosition, ChainReader, UnreadableDelta
-from etcdmanager.stored.deltas._change_clock import CLOCK_CHECK_INTERVAL
-from etcdmanager.stored.deltas._periods import (
+from etcdmanager.stored.deltas._internal.change_clock import CLOCK_CHECK_INTERVAL
+from etcdmanager.stored.deltas._internal.corrupt_base import CorruptBase
+from etcdmanager.stored.deltas._internal.time_search import TimeSearch, is_written_after
+from etcdmanager.stored.deltas._periods.chain_reader import ChainPosition, ChainReader, UnreadableDelta
+from etcdmanager.stored.deltas._periods.find import (
     NO_REPORT,
     SNAPSHOT_START_DELAY,
     Evidence,
@@ -26,9 +28,8 @@ from etcdmanager.stored.deltas._periods import (
     WriterReport,
     find_periods,
 )
-from etcdmanager.stored.deltas._read_periods import StoredChain, read_periods
-from etcdmanager.stored.deltas._time_search import TimeSearch, is_written_after
-from etcdmanager.stored.deltas.base_backups import _CorruptBase, check_base_readable, iter_base_backups
+from etcdmanager.stored.deltas._periods.read import StoredChain, read_periods
+from etcdmanager.stored.deltas.base_backups import check_base_readable, iter_base_backups
 from etcdmanager.stored.deltas.chain import (
     BaseBackup,
     DeltaChainId,
@@ -121,7 +122,7 @@ class RestorePointFinder:
             NotFoundError: If no chain covers it. The message lists the ranges that the newest chain covers.
         """
         unreadable: dict[ListedBackup, AccessError] = {}
-        corrupt: list[_CorruptBase] = []
+        corrupt: list[CorruptBase] = []
         fulls = tuple(iter_base_backups(self._backups, unreadable=unreadable, corrupt=corrupt))
         newest: NotFoundError | None = None
         chains = self._deltas.list()
@@ -168,7 +169,7 @@ class RestorePointFinder:
     ) -> RestorePoint:
         """Return the restore point for the last revision that was observed at or before the time `at`.
 
-        Unless `nearest` is true, the time must be in a restorable period (see `_periods`). `told` is the
+        Unless `nearest` is true, the time must be in a restorable period (see `_periods.find`). `told` is the
         `details.deltas` section of the leader's status, without which the time after the last delta is not recorded.
 
         Raises:
@@ -178,7 +179,7 @@ class RestorePointFinder:
         lineage = self._find_chain_at(chains, at)
         spans = chains[lineage]
         unreadable: dict[ListedBackup, AccessError] = {}
-        corrupt: list[_CorruptBase] = []
+        corrupt: list[CorruptBase] = []
         bases = iter_base_backups(self._backups, unreadable=unreadable, corrupt=corrupt)
         fulls = select_chain_backups(bases, lineage, chains)
         evidence = Evidence(
@@ -212,7 +213,7 @@ class RestorePointFinder:
             return False
         return self._is_written_after(manifest.revision, lineage, chains[lineage], at + SNAPSHOT_START_DELAY)
 
-    def _report_fallback(self, path: chain.RestorePath, corrupt: Iterable[_CorruptBase]) -> None:
+    def _report_fallback(self, path: chain.RestorePath, corrupt: Iterable[CorruptBase]) -> None:
         """Warn about the corrupt backups that are newer than the base of a path, and would have been used instead."""
         for base in corrupt:
             if base.listed.taken_at >= path.full.taken_at and base.may_be_base_of(path.lineage, path.revision):

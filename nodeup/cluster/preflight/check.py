@@ -16,15 +16,16 @@ from agents.values.backup_layout import KOPS_STORES
 from nodeup.cluster._spec_part import build_file_assets, build_user_data_item
 from nodeup.cluster.grouping import group_by
 from nodeup.cluster.kops_base_url import STALE_URL_FIX, check_base_url
-from nodeup.cluster.preflight import _backups, _cluster_checks
-from nodeup.cluster.preflight._backups import BackupStore
-from nodeup.cluster.preflight._groups import GroupChecker, GroupResult, list_groups
-from nodeup.cluster.preflight._images import recognize_image
-from nodeup.cluster.preflight._install import Way, check_control_plane, check_nodes
-from nodeup.cluster.preflight._reader import TIMEOUT, ClusterReader
-from nodeup.cluster.preflight._release import OfferedRelease
-from nodeup.cluster.preflight._storage import check_storage_classes
-from nodeup.cluster.preflight._stored_cluster import StoredCluster
+from nodeup.cluster.preflight._checks import backups as backup_checks
+from nodeup.cluster.preflight._checks import cluster as cluster_checks
+from nodeup.cluster.preflight._checks.backups import BackupStore
+from nodeup.cluster.preflight._checks.groups import GroupChecker, GroupResult, list_groups
+from nodeup.cluster.preflight._checks.images import recognize_image
+from nodeup.cluster.preflight._checks.install import Way, check_control_plane, check_nodes
+from nodeup.cluster.preflight._checks.storage import check_storage_classes
+from nodeup.cluster.preflight._inputs.reader import TIMEOUT, ClusterReader
+from nodeup.cluster.preflight._inputs.release import OfferedRelease
+from nodeup.cluster.preflight._inputs.stored_cluster import StoredCluster
 from nodeup.cluster.preflight.report import (
     ClusterReport,
     EtcdReport,
@@ -112,20 +113,18 @@ class Preflight:
             groups, findings = self._check_groups(reader, cluster, pool)
             report = pending.result()
         specs = [result.spec for result in groups if result.spec is not None]
-        expiries = _cluster_checks.read_ca_expiries(specs)
-        pinned = _cluster_checks.find_pinned_images(cluster, specs)
+        expiries = cluster_checks.read_ca_expiries(specs)
+        pinned = cluster_checks.find_pinned_images(cluster, specs)
         loaded = [result.configuration for result in groups if result.spec is not None]
         findings += (
             *(
                 Finding(severity=Severity.WARNING, check="kops-base-url", message=message, fix=STALE_URL_FIX)
                 for message in check_base_url(loaded, cluster.kops_version, self.environment)
             ),
-            *_cluster_checks.check_cluster(
-                cluster, [result.configuration for result in groups if result.configuration]
-            ),
+            *cluster_checks.check_cluster(cluster, [result.configuration for result in groups if result.configuration]),
             *(finding for result in groups for finding in result.findings),
             *_check_karpenter(reader, cluster, groups),
-            *_cluster_checks.check_cas(expiries, self.now),
+            *cluster_checks.check_cas(expiries, self.now),
             *self._check_installation(cluster, groups, pinned),
             *report.findings,
             *storage.result(),
@@ -150,7 +149,7 @@ class Preflight:
         groups = [result.group for result in results if not result.is_skipped]
         has_switched = any(result.report.release for result in results)
         if any(result.report.install == Way.BASE_URL.value for result in results):
-            yield from _cluster_checks.check_base_url_effects(cluster, pinned)
+            yield from cluster_checks.check_base_url_effects(cluster, pinned)
         if self.release:
             yield from self.release.findings
         nodes: Sequence[ClusterNode] | AgentError = ()
@@ -195,7 +194,7 @@ class Preflight:
         )
         results = tuple(pool.map(checker.check, roles, roles.values()))
         if any(result.group.role is Role.CONTROL_PLANE and not result.is_skipped for result in results):
-            return results, list(_cluster_checks.check_etcd_members(cluster.spec, checker.existing or roles))
+            return results, list(cluster_checks.check_etcd_members(cluster.spec, checker.existing or roles))
         missing = NotFoundError("the state store has no such group", hint="check `kops get instancegroups`")
         return results, [build_unknown("not-planned", "the control plane", missing)]
 
@@ -204,16 +203,16 @@ class Preflight:
         stores = tuple(listed)
         by_bucket = group_by((store for store in stores if store.url), lambda store: store.bucket)
         buckets = [(self._read_features(members[0].url), members) for members in by_bucket.values()]
-        etcd = tuple(map(_backups.describe_backups, stores))
+        etcd = tuple(map(backup_checks.describe_backups, stores))
         return ClusterReport(
             name="",
             findings=(
-                *_backups.check_backups(stores, self.now),
-                *(finding for bucket in buckets for finding in _backups.check_bucket(*bucket)),
+                *backup_checks.check_backups(stores, self.now),
+                *(finding for bucket in buckets for finding in backup_checks.check_bucket(*bucket)),
             ),
             etcd=etcd,
-            buckets=tuple(_backups.describe_bucket(*bucket) for bucket in buckets),
-            monthly_cost=_backups.estimate_cost(etcd) if buckets else None,
+            buckets=tuple(backup_checks.describe_bucket(*bucket) for bucket in buckets),
+            monthly_cost=backup_checks.estimate_cost(etcd) if buckets else None,
         )
 
     def _read_features(self, url: str) -> BucketFeatures:
@@ -275,7 +274,7 @@ def _check_karpenter(reader: ClusterReader, cluster: StoredCluster, results: Ite
         addon = reader.read_optional(f"{cluster.base}/addons/karpenter.sh/k8s-1.19.yaml")
     except AgentError as error:
         return [build_unknown("karpenter", "whether Karpenter would replace its nodes", error)]
-    return [_cluster_checks.describe_karpenter(groups, addon)]
+    return [cluster_checks.describe_karpenter(groups, addon)]
 
 
 def _restore(test: RestoreTest, etcd: EtcdReport, environment: Mapping[str, str]) -> str:

@@ -18,7 +18,7 @@ from agents.values.names import format_names
 from agents.values.timestamps import format_second
 from nodeup.cluster.rollout.keys.fingerprints import SERVICE_ACCOUNT
 from nodeup.cluster.rollout.keys.tokens import compute_key_id, find_jwks_problems, read_key_id
-from nodeup.cluster.rotation._pod_criteria import (
+from nodeup.cluster.rotation._pods.criteria import (
     contains_ca,
     list_token_secrets,
     read_ca_changes,
@@ -26,8 +26,8 @@ from nodeup.cluster.rotation._pod_criteria import (
     read_secret_changes,
     read_signer_since,
 )
-from nodeup.cluster.rotation._pod_restarts import restart_pods
-from nodeup.cluster.rotation._pods import PodCriteria, PodState, judge_pods
+from nodeup.cluster.rotation._pods.restarts import restart_pods
+from nodeup.cluster.rotation._pods.selection import PodCriteria, PodState, judge_pods
 from nodeup.cluster.rotation.keysets import KeysetChange, was_aborted
 from nodeup.cluster.rotation.observe import ClusterLocation
 from nodeup.cluster.rotation.plan import StoredKeys

@@ -14,10 +14,10 @@ from agents.kube.encryption_config import EncryptionConfig
 from agents.secret import Secret
 from agents.values.names import format_names
 from nodeup.cluster.rollout.client.survey import Survey
-from nodeup.cluster.rotation._distribution import Distribution
-from nodeup.cluster.rotation._encryption import change_config, rewrite_and_verify
-from nodeup.cluster.rotation._phase import Observed, Operation, find_pending_step, next_step
-from nodeup.cluster.rotation._proof import prove_keysets, require_only_key_changes
+from nodeup.cluster.rotation._encryption.config import change_config, rewrite_and_verify
+from nodeup.cluster.rotation._progress.distribution import Distribution
+from nodeup.cluster.rotation._progress.phase import Observed, Operation, find_pending_step, next_step
+from nodeup.cluster.rotation._progress.proof import prove_keysets, require_only_key_changes
 from nodeup.cluster.rotation.clients import ClientOptions, Clients
 from nodeup.cluster.rotation.delegated_trust import remove_distrusted_cas
 from nodeup.cluster.rotation.inventory import ENCRYPTION_KEY

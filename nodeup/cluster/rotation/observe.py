@@ -19,11 +19,12 @@ from nodeup.cluster.rollout.keys.fingerprints import (
     WORKER_KEYSETS,
 )
 from nodeup.cluster.rollout.objects.nodes import ClusterNode
-from nodeup.cluster.rotation._distribution import Distribution, compare_keys, get_reported_keys
+from nodeup.cluster.rotation._internal.hints import ENABLE_ENCRYPTION_HINT
+from nodeup.cluster.rotation._progress.distribution import Distribution, compare_keys, get_reported_keys
 from nodeup.cluster.rotation.keysets import ALL, select_keysets
 from nodeup.cluster.rotation.plan import StoredKeys
 from nodeup.cluster.rotation.retry import PATIENCE
-from nodeup.cluster.rotation.steps import _ENABLE_ENCRYPTION_HINT, StoredConfig, parse_stored_config
+from nodeup.cluster.rotation.steps import StoredConfig, parse_stored_config
 from nodeup.load import read_keysets
 from nodeup.spec.node import build_missing_keyset_error
 
@@ -58,7 +59,7 @@ class ClusterLocation:
             raise NotFoundError(
                 f"cluster {self.name} does not encrypt at rest with kops' secret encryptionconfig",
                 code="nothing-to-rotate",
-                hint=_ENABLE_ENCRYPTION_HINT,
+                hint=ENABLE_ENCRYPTION_HINT,
             )
         return parse_stored_config(content)
 

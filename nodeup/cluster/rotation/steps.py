@@ -22,12 +22,9 @@ from agents.codec.encode import encode
 from agents.errors import RefusedError, SpecError, none_on_error
 from agents.kube.encryption_config import ROTATION_COMMENT, EncryptionConfig, LocalKey, names_local_key
 from agents.secret import Secret
+from nodeup.cluster.rotation._internal.hints import ENABLE_ENCRYPTION_HINT
 
 _KEY_NAME = "key-%Y%m%dT%H%M%SZ"
-_ENABLE_ENCRYPTION_HINT = (
-    "to enable encryption, set encryptionConfig: true in the spec, roll out an encryptionconfig secret that lists a "
-    "key after identity, and then one that lists the key first"
-)
 
 
 class Step(Enum):
@@ -98,7 +95,7 @@ def choose_rotation(stored: StoredConfig, *, is_applied: bool, key: str, now: da
         raise RefusedError(
             "no key in the secret encryptionconfig encrypts anything: each first provider is identity or kms",
             code="nothing-to-rotate",
-            hint=f"rotate a KMS key in its key service; {_ENABLE_ENCRYPTION_HINT}",
+            hint=f"rotate a KMS key in its key service; {ENABLE_ENCRYPTION_HINT}",
         )
     if recorded and key in {"", recorded.new} and (stored.remaining_steps or not is_applied):
         return recorded

@@ -8,7 +8,7 @@ from collections.abc import Iterator, Sequence
 from agents.values.names import format_names
 from nodeup.cluster.rollout.client.groups import is_managed_by_karpenter
 from nodeup.cluster.rollout.keys.fingerprints import SERVICE_ACCOUNT
-from nodeup.cluster.rotation._distribution import Distribution
+from nodeup.cluster.rotation._progress.distribution import Distribution
 from nodeup.cluster.rotation.clients import Obstacle
 from nodeup.cluster.rotation.keysets import was_aborted
 from nodeup.cluster.rotation.plan import Action, RotationPlan, StoredKeys, describe_step, omits_encryption_key

@@ -7,9 +7,10 @@ checks that it matches this table. A rule ID is never reused.
 from __future__ import annotations
 
 from agents.diagnostics.diagnosis import DoctorRule
-from nodeup.doctor.rules import _settings, certificates, configuration, disk, machine, network, services, time
+from nodeup.doctor.rules import certificates, configuration, disk, machine, network, services, time
+from nodeup.doctor.rules._internal import settings
+from nodeup.doctor.rules._internal.pending_steps import check_pending_steps
 from nodeup.doctor.rules.logs import LOG_PATTERNS, make_log_check
-from nodeup.doctor.rules.services import _check_pending_steps
 from nodeup.doctor.view import DoctorArea, NodeView
 
 RULES: tuple[DoctorRule[NodeView], ...] = (
@@ -32,7 +33,7 @@ RULES: tuple[DoctorRule[NodeView], ...] = (
         id="ND025",
         area=DoctorArea.CONFIGURATION,
         title="the boot configuration has unknown fields",
-        check=_settings.check_unknown_fields,
+        check=settings.check_unknown_fields,
     ),
     DoctorRule(
         id="ND030", area=DoctorArea.NETWORK, title="there is no default route", check=network.check_default_route
@@ -198,7 +199,7 @@ RULES: tuple[DoctorRule[NodeView], ...] = (
         id="ND077",
         area=DoctorArea.SERVICES,
         title="a step that the kubelet does not need is pending",
-        check=_check_pending_steps,
+        check=check_pending_steps,
     ),
     *(
         DoctorRule(

@@ -45,17 +45,6 @@ def check_nodeup_state(view: NodeView) -> Iterator[DiagnosedProblem]:
         yield critical_problem(f"nodeup {state}", evidence=evidence, fix=fix)
 
 
-def _check_pending_steps(view: NodeView) -> Iterator[DiagnosedProblem]:
-    if isinstance(view.services.pending_steps, Unknown):
-        return
-    for step, error in view.services.pending_steps:
-        yield warning_problem(
-            f"the node runs without {step}, which is pending",
-            evidence=error,
-            fix="remove the cause; nodeup retries in the background, and `nodeup apply` retries now",
-        )
-
-
 def check_port_conflicts(view: NodeView) -> Iterator[DiagnosedProblem]:
     """Report required ports that are in use by another process."""
     listeners = view.services.listeners

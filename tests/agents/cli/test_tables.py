@@ -11,8 +11,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from agents.cli._table_layout import Column, TableLayout
-from agents.cli.tables import _choose_hidden_columns, format_table
+from agents.cli._internal.table_cells import choose_hidden_columns
+from agents.cli._internal.table_layout import Column, TableLayout
+from agents.cli.tables import format_table
 
 HEADERS = ("NAME", "ENDPOINT", "TERM", "PROBLEM")
 ROWS = [
@@ -43,7 +44,7 @@ def test_table_is_unchanged_in_a_pipe_and_on_a_wide_terminal(monkeypatch: pytest
 
     assert format_table(HEADERS, ROWS) == wide == unknown
     assert len(wide.splitlines()) == 3
-    assert _choose_hidden_columns(HEADERS, ROWS, optional=("TERM",)) == []
+    assert choose_hidden_columns(HEADERS, ROWS, optional=("TERM",)) == []
 
 
 def test_column_that_does_not_fit_moves_below_its_row_and_last_column_wraps() -> None:
@@ -82,7 +83,7 @@ def test_suggested_command_stays_on_one_line() -> None:
 @pytest.mark.parametrize(("width", "hidden"), [(125, []), (124, ["TERM"]), (80, ["TERM", "ENDPOINT"])])
 def test_only_as_many_optional_columns_are_hidden_as_necessary(width: int, hidden: list[str]) -> None:
     with terminal(width):
-        assert _choose_hidden_columns(HEADERS, ROWS, optional=("TERM", "ENDPOINT")) == hidden
+        assert choose_hidden_columns(HEADERS, ROWS, optional=("TERM", "ENDPOINT")) == hidden
 
 
 WORD = st.text("ab-/:", min_size=1, max_size=30)

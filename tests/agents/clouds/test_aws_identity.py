@@ -14,8 +14,8 @@ from pathlib import Path
 
 import pytest
 
-from agents.clouds._aws_http import HttpSession
-from agents.clouds._aws_instances import fetch_instance_groups
+from agents.clouds._botocore.http import HttpSession
+from agents.clouds._ec2.instances import fetch_instance_groups
 from agents.clouds.aws_config import _fetch_role_name, load_aws_config
 from agents.clouds.aws_ssm import get_parameter
 from agents.errors import AccessError, AgentError, SpecError

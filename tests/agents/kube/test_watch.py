@@ -11,8 +11,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from agents.errors import AccessError, TransientError
-from agents.kube._watch import Watch, WatchClosedError
-from agents.kube._watch_timing import Interruption, choose_delay
+from agents.kube._watch.loop import Watch, WatchClosedError
+from agents.kube._watch.timing import Interruption, choose_delay
 from agents.kube.access import KubeAccess
 from agents.kube.api import ApiServerUnreachableError, KubeApi, ThrottledError, WatchExpiredError
 from tests.fakes.clock import FakeClock

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from agents.clouds._aws_session import ConfiguredSession
+from agents.clouds._botocore.session import ConfiguredSession
 from agents.clouds.aws_config import load_aws_config
 from agents.clouds.rest import RestApi, RestRequest
 from agents.errors import AgentError, TransientError

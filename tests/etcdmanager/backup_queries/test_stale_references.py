@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from etcdmanager.operations.backup_queries._stale_references import defuse_references
+from etcdmanager.operations.backup_queries._internal.stale_references import defuse_references
 from tests.etcdmanager.object_history.undelete import samples
 from tests.etcdmanager.object_history.undelete.samples import manifest, owned_by
 

@@ -17,7 +17,7 @@ from agents.exit_codes import ExitCode
 from agents.stores.local import LocalStore
 from agents.values.timestamps import format_timestamp
 from etcdmanager.cli import run_command_line
-from etcdmanager.commands.recovery._restore_progress import RestoreProgressPrinter, RestoreProgressStyle
+from etcdmanager.commands.recovery._restore.progress import RestoreProgressPrinter, RestoreProgressStyle
 from etcdmanager.config.spec import ClusterSpec
 from etcdmanager.daemon.election.lock import encode_lock_record
 from etcdmanager.daemon.election.lock_record import LockCandidate, build_acquired_record

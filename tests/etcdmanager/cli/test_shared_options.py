@@ -4,7 +4,7 @@ import argparse
 
 import pytest
 
-from agents.cli._builtin_commands import get_subcommand_parsers
+from agents.cli._internal.builtin_commands import get_subcommand_parsers
 from agents.exit_codes import ExitCode
 from etcdmanager.cli import SUBCOMMANDS, build_parser, run_command_line
 from etcdmanager.commands.common.target import apply_store_variable

@@ -6,7 +6,7 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from etcdmanager.commands.backup._timeline import StoreHistory, TimeRange, draw_timeline
+from etcdmanager.commands.backup._listing.timeline import StoreHistory, TimeRange, draw_timeline
 
 NOW = datetime(2026, 1, 10, tzinfo=UTC)
 

@@ -179,7 +179,7 @@ ONLY_WITH_KOPS = {
     "stored/replication/key_restore.py",
     "stored/replication/kops_files.py",
     "commands/recovery/restore_keys.py",
-    "operations/recovery/_encryption_check.py",
+    "operations/recovery/_key_checks/encryption.py",
     "operations/recovery/deleted_state/plan.py",
 }
 

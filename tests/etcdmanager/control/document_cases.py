@@ -17,7 +17,7 @@ from etcdmanager.daemon.election import lock
 from etcdmanager.daemon.election.lock_record import LockRecord
 from etcdmanager.daemon.member.runtime.process import EtcdRunRecord
 from etcdmanager.daemon.member.storage import restore_journal
-from etcdmanager.peering._kept import KeptCount, KeptObjects
+from etcdmanager.peering._internal.kept import KeptCount, KeptObjects
 from etcdmanager.peering.messages import EtcdCluster, PreparedRestore, RestorePhase
 from etcdmanager.stored.backups.formats.manifest import (
     BackupManifest,
@@ -44,7 +44,7 @@ from etcdmanager.stored.control import (
     restore_command,
     unhealthy,
 )
-from etcdmanager.stored.control._keep_progress import KeepProgress
+from etcdmanager.stored.control._internal.keep_progress import KeepProgress
 
 NOW = datetime(2026, 8, 22, 2, 47, 30, 123456, tzinfo=UTC)
 LATER = datetime(2026, 8, 22, 2, 48, tzinfo=UTC)

@@ -20,20 +20,20 @@ from agents.stores.memory import MemoryStore, open_named_memory_store
 from agents.values.backup_layout import SNAPSHOT
 from agents.values.timestamps import format_timestamp
 from etcdmanager.cli import run_command_line
-from etcdmanager.commands.backup._period_output import build_history
-from etcdmanager.commands.backup._timeline import TimeRange
+from etcdmanager.commands.backup._listing.periods import build_history
+from etcdmanager.commands.backup._listing.timeline import TimeRange
 from etcdmanager.object_history.timeline.timeline import HistoryGap
 from etcdmanager.operations.backup_queries.checked_timeline import CheckedTimeline
 from etcdmanager.operations.recovery.point_in_time import PointRequest, find_requested_point
 from etcdmanager.operations.recovery.restore_plan import _find_later_deltas
 from etcdmanager.operations.target.target import Target
 from etcdmanager.stored.backups.restoring.safety_rules import RestoreCandidate
-from etcdmanager.stored.backups.storage._lost_changes import read_position
+from etcdmanager.stored.backups.storage._internal.lost_changes import read_position
 from etcdmanager.stored.backups.storage.details import read_backup_details
 from etcdmanager.stored.backups.storage.store import BackupStore
 from etcdmanager.stored.control.receipt import RestoreReceipt
 from etcdmanager.stored.control.store import ControlStore
-from etcdmanager.stored.deltas._read_periods import read_periods
+from etcdmanager.stored.deltas._periods.read import read_periods
 from etcdmanager.stored.deltas.base_backups import BaseBackupMonitor
 from etcdmanager.stored.deltas.chain import DeltaChainId, RevisionSpan, group_contiguous_spans
 from etcdmanager.stored.deltas.latest_point import find_latest_point

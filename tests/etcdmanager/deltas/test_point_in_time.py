@@ -27,7 +27,7 @@ from etcdmanager.etcd.client import CALL_TIMEOUT, EtcdClient
 from etcdmanager.etcd.responses import Alarm, KeyValue, MemberStatus, RaisedAlarm
 from etcdmanager.stored.backups.storage.store import BackupStore
 from etcdmanager.stored.deltas import chain
-from etcdmanager.stored.deltas._forks import differs_from_changes, read_last_changes
+from etcdmanager.stored.deltas._recording.forks import differs_from_changes, read_last_changes
 from etcdmanager.stored.deltas.chain import BaseBackup, DeltaChainId
 from etcdmanager.stored.deltas.materialize import PointInTimeBackupBuilder, replay_deltas
 from etcdmanager.stored.deltas.point_in_time import RestorePoint, RestorePointFinder

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from etcdmanager.stored.deltas._replay_leases import ReplayLeases
+from etcdmanager.stored.deltas._internal.replay_leases import ReplayLeases
 from etcdmanager.stored.deltas.segment import Change
 from tests.etcdmanager.deltas.delta_harness import running_harness, wait_until
 

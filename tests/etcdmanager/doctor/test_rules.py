@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 from agents.codec.decode import decode
 from agents.diagnostics.diagnosis import Severity, Unknown, diagnose
 from agents.values.timestamps import format_timestamp
-from etcdmanager.config._ignored_settings import UNENCRYPTED
+from etcdmanager.config._internal.ignored_settings import UNENCRYPTED
 from etcdmanager.config.spec import ClusterSpec
 from etcdmanager.daemon.election.lock_record import LockRecord
 from etcdmanager.daemon.member.tls.inventory import MemberCertificate

@@ -10,9 +10,9 @@ import pytest
 
 from agents.stores.memory import MemoryStore
 from agents.values.backup_layout import MAJORITY_KEY
-from etcdmanager.daemon.election._majority import MajorityElection
-from etcdmanager.daemon.election._tenure import LockWrite, Tenure, plan_renewal
-from etcdmanager.daemon.election._voter import Voter
+from etcdmanager.daemon.election._internal.tenure import LockWrite, Tenure, plan_renewal
+from etcdmanager.daemon.election._majority.elect import MajorityElection
+from etcdmanager.daemon.election._majority.voter import Voter
 from etcdmanager.daemon.election.elector import ElectionSetup, PeerGroup
 from etcdmanager.daemon.election.lock import LeaderLock
 from etcdmanager.daemon.election.lock_record import (

@@ -10,7 +10,7 @@ import pytest
 
 from agents.errors import ConflictError, TransientError
 from agents.stores.swift import compute_marker_ttl_seconds
-from etcdmanager.daemon.election._pace import StorePace, choose_lock_client, send_hedged, send_once
+from etcdmanager.daemon.election._internal.pace import StorePace, choose_lock_client, send_hedged, send_once
 from etcdmanager.daemon.election.lock_record import LONG_TTL, TTL
 
 SOON = timedelta(milliseconds=10)

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 import pytest
 
 from agents.errors import TransientError
-from etcdmanager.etcd._stream_reader import read_in_groups
+from etcdmanager.etcd._internal.stream_reader import read_in_groups
 from etcdmanager.etcd.proto.kv_pb2 import KeyValue
 
 

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 
 from etcdmanager.daemon.leader import actions as a
-from etcdmanager.daemon.leader._keep_actions import KeepLatest, OpenRestored, RestoreExactly
+from etcdmanager.daemon.leader._internal.keep_actions import KeepLatest, OpenRestored, RestoreExactly
 from etcdmanager.daemon.leader.decide import (
     MAX_RETRY_BACKOFF,
     NO_CLUSTER_RULES,

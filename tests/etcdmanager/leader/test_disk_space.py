@@ -14,7 +14,7 @@ from etcdmanager.daemon.leader.rules.requests import carry_out_member_request
 from etcdmanager.daemon.leader.rules.space import defragment
 from etcdmanager.daemon.leader.state.memory import LeaderMemory
 from etcdmanager.daemon.leader.state.view import Running
-from etcdmanager.etcd._disk_space import find_shortage, need_to_defragment
+from etcdmanager.etcd._internal.disk_space import find_shortage, need_to_defragment
 from etcdmanager.stored.control.member_requests import MemberOperation
 from tests.etcdmanager.leader.full_databases import MIB, fill_to_quota, find_notice, run_for_minutes
 from tests.etcdmanager.leader.member_requests import queue_member_request

@@ -7,8 +7,8 @@ from datetime import timedelta
 import pytest
 
 from agents.errors import DeadlineError, TransientError
-from etcdmanager.daemon.leader._keep_actions import KeepLatest, OpenRestored, RestoreExactly
-from etcdmanager.peering._kept import TIMEOUT_CODE
+from etcdmanager.daemon.leader._internal.keep_actions import KeepLatest, OpenRestored, RestoreExactly
+from etcdmanager.peering._internal.kept import TIMEOUT_CODE
 from tests.simulator.world import ClusterModel, queue_restore, running_world
 
 

@@ -25,7 +25,7 @@ from etcdmanager.daemon.leader.state.view import (
     RepeatedFailure,
 )
 from etcdmanager.etcd.responses import Member
-from etcdmanager.peering._kept import KeptObjects
+from etcdmanager.peering._internal.kept import KeptObjects
 from etcdmanager.peering.messages import LiveStatus
 from etcdmanager.stored.control.backup_request import BackupRequest
 from etcdmanager.stored.control.claim import RestoreClaim

@@ -6,8 +6,8 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from etcdmanager.daemon.member._disk_speed import judge_disk
-from etcdmanager.etcd._latency_window import LatencyWindow, parse_reading
+from etcdmanager.daemon.member._disk.speed import judge_disk
+from etcdmanager.etcd._internal.latency_window import LatencyWindow, parse_reading
 from etcdmanager.etcd.metrics_parser import COMMIT, FSYNC
 
 #: The buckets of both histograms in etcd 3.4 and 3.5.

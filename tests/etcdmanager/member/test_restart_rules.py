@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from etcdmanager.daemon.member._restart_rules import OtherMember, find_quorum_obstacle, list_changed_variables
+from etcdmanager.daemon.member._internal.restart_rules import OtherMember, find_quorum_obstacle, list_changed_variables
 from etcdmanager.peering.messages import LiveStatus
 from etcdmanager.peering.work import WorkKind
 

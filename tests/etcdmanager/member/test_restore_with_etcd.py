@@ -14,7 +14,7 @@ from etcdmanager.daemon.leader.state.observe import peer_from_description
 from etcdmanager.daemon.member.storage.restore_journal import RestoreJournal
 from etcdmanager.etcd.client import EtcdClient
 from etcdmanager.peering import messages as m
-from etcdmanager.peering._kept import ATTEMPT_KEY, KeepLatestRequest
+from etcdmanager.peering._internal.kept import ATTEMPT_KEY, KeepLatestRequest
 from tests.support.etcd_binaries import VERSION
 from tests.support.karpenter_keys import make_node_claim, make_system_namespace
 from tests.support.members import (

@@ -28,7 +28,7 @@ from etcdmanager.daemon.member.tls.certificates import (
     load_ca,
 )
 from etcdmanager.peering import messages as m
-from etcdmanager.peering._kept import TIMEOUT_CODE, KeepLatestRequest, KeptCount, KeptObjects, NoResultError
+from etcdmanager.peering._internal.kept import TIMEOUT_CODE, KeepLatestRequest, KeptCount, KeptObjects, NoResultError
 from etcdmanager.peering.client import CompletedRpc, PeerClient
 from etcdmanager.peering.discovery import FileDiscovery, StaticDiscovery, parse_peer_file, render_peer_file
 from etcdmanager.peering.gossip import FAST_TIMERS, TRANSITION_TIMERS, UPSTREAM_TIMERS, Gossip

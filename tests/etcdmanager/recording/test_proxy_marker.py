@@ -1,6 +1,6 @@
 """Test the marker that 0.4.0 wrote for a cluster behind etcd's gRPC proxy, which has the ID 0 and no peer URLs."""
 
-from etcdmanager.daemon.recording._ownership import LiveCluster, RecordedCluster, find_difference
+from etcdmanager.daemon.recording._session.ownership import LiveCluster, RecordedCluster, find_difference
 
 
 def test_only_recorded_keys_reject_a_cluster():

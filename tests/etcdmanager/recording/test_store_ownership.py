@@ -14,9 +14,9 @@ from agents.stores.memory import MemoryStore
 from agents.stores.url import open_store
 from etcdmanager.cli import run_command_line
 from etcdmanager.config.spec import ClusterSpec
-from etcdmanager.daemon.recording._lock import LIFETIME, RecorderLock
-from etcdmanager.daemon.recording._metrics import render_metrics
-from etcdmanager.daemon.recording._ownership import (
+from etcdmanager.daemon.recording._session.lock import LIFETIME, RecorderLock
+from etcdmanager.daemon.recording._session.metrics import render_metrics
+from etcdmanager.daemon.recording._session.ownership import (
     LiveCluster,
     UnclaimedBackupsError,
     adopt_store,
@@ -24,7 +24,7 @@ from etcdmanager.daemon.recording._ownership import (
     remember_cluster,
     require_same_cluster,
 )
-from etcdmanager.daemon.recording._state import RecorderState
+from etcdmanager.daemon.recording._session.state import RecorderState
 from etcdmanager.daemon.status.gauges import all_metric_names
 from etcdmanager.etcd.responses import KeyValue
 from etcdmanager.stored.control.recorder import RecordedCluster, is_recorder_store

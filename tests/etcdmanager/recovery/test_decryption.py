@@ -13,7 +13,7 @@ import pytest
 from agents.host.local import LocalHost
 from agents.kube.access import read_kubeconfig_access
 from agents.kube.api import KubeApi
-from etcdmanager.operations.recovery.kubernetes._decryption import list_undecryptable
+from etcdmanager.operations.recovery.kubernetes._reading.decryption import list_undecryptable
 from tests.support.etcd_server import running_etcd
 from tests.support.kube_api_server import running_api_server_on
 

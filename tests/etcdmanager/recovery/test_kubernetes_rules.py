@@ -7,10 +7,10 @@ from datetime import UTC, datetime
 
 import pytest
 
-from etcdmanager.operations.recovery.kubernetes._health import Assessment, Baseline, assess, find_uncovered
-from etcdmanager.operations.recovery.kubernetes._impact import find_changes, find_repairs
-from etcdmanager.operations.recovery.kubernetes._inventory import Endpoint, Inventory, Kind, Summary
-from etcdmanager.operations.recovery.kubernetes._leases import list_active
+from etcdmanager.operations.recovery.kubernetes._effects.health import Assessment, Baseline, assess, find_uncovered
+from etcdmanager.operations.recovery.kubernetes._effects.impact import find_changes, find_repairs
+from etcdmanager.operations.recovery.kubernetes._effects.leases import list_active
+from etcdmanager.operations.recovery.kubernetes._reading.inventory import Endpoint, Inventory, Kind, Summary
 from etcdmanager.stored.control.hold import ClientHold, ControllerLease
 from etcdmanager.stored.control.receipt import RestoreReceipt
 

@@ -24,9 +24,14 @@ from agents.kube.access import read_kubeconfig_access
 from agents.kube.api import KubeApi, PatchType
 from etcdmanager.operations.backup_queries.key_selection import KeySelection
 from etcdmanager.operations.backup_queries.live_cluster import LiveEtcdReader
-from etcdmanager.operations.recovery.kubernetes._inventory import Kind, Replicas, summarize_documents, summarize_stored
-from etcdmanager.operations.recovery.kubernetes._metadata_api import MetadataApi
-from etcdmanager.operations.recovery.kubernetes._returned import find_deleted_in_api
+from etcdmanager.operations.recovery.kubernetes._reading.inventory import (
+    Kind,
+    Replicas,
+    summarize_documents,
+    summarize_stored,
+)
+from etcdmanager.operations.recovery.kubernetes._reading.metadata_api import MetadataApi
+from etcdmanager.operations.recovery.kubernetes._reading.returned import find_deleted_in_api
 from etcdmanager.operations.target.node_config import require_node_config
 from etcdmanager.stored.backups._facts.at_rest import AtRestCipher
 from tests.fakes.leader import run_fake_leader

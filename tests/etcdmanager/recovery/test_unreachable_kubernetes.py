@@ -20,7 +20,7 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from agents.kube.encryption_config import EncryptionConfig
 from agents.secret import Secret
 from etcdmanager.cli import run_command_line
-from etcdmanager.operations.recovery.kubernetes._inventory import Kind, summarize_stored
+from etcdmanager.operations.recovery.kubernetes._reading.inventory import Kind, summarize_stored
 from etcdmanager.operations.recovery.kubernetes.survey import UnpackedBackup, survey_plan
 from etcdmanager.operations.recovery.restore_checks import RestoreOverrides
 from etcdmanager.operations.recovery.restore_plan import LocalVerification, plan_restore

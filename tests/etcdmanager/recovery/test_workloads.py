@@ -7,10 +7,10 @@ from collections import defaultdict
 
 import pytest
 
-from etcdmanager.operations.recovery.kubernetes._inventory import Inventory, Kind, summarize_stored
-from etcdmanager.operations.recovery.kubernetes._readers import read_state
-from etcdmanager.operations.recovery.kubernetes._returned import find_deleted_in_etcd
-from etcdmanager.operations.recovery.kubernetes._workloads import PodReading, WorkloadJudge, WorkloadReport
+from etcdmanager.operations.recovery.kubernetes._effects.workloads import PodReading, WorkloadJudge, WorkloadReport
+from etcdmanager.operations.recovery.kubernetes._reading.inventory import Inventory, Kind, summarize_stored
+from etcdmanager.operations.recovery.kubernetes._reading.readers import read_state
+from etcdmanager.operations.recovery.kubernetes._reading.returned import find_deleted_in_etcd
 from etcdmanager.stored.backups._facts.at_rest import AtRestCipher
 from etcdmanager.stored.backups.formats.keyspace import StoredValue
 

@@ -8,17 +8,17 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from agents.codec.documents import dump_json
-from etcdmanager.daemon.leader._stall_actions import MoveRaftLeaderAway
+from etcdmanager.daemon.leader._internal.stall_actions import MoveRaftLeaderAway
 from etcdmanager.daemon.leader.actions import Defragment, Wait
 from etcdmanager.daemon.leader.decide import LeaderDecision, decide_next_action
-from etcdmanager.daemon.member._restart_rules import OtherMember, find_quorum_obstacle
+from etcdmanager.daemon.member._internal.restart_rules import OtherMember, find_quorum_obstacle
 from etcdmanager.daemon.status.gauges import GAUGES
 from etcdmanager.daemon.status.health import summarize_health
 from etcdmanager.daemon.status.read import parse_report
 from etcdmanager.daemon.status.report import build_manager_status_document, build_status
 from etcdmanager.operations.maintenance.membership_safety import check_safe_to_stop, check_safe_to_stop_combined
-from etcdmanager.peering._health import is_healthy, is_stalled
-from etcdmanager.peering._progress import ReadProgress
+from etcdmanager.peering._health.verdict import is_healthy, is_stalled
+from etcdmanager.peering._internal.progress import ReadProgress
 from etcdmanager.peering.messages import LiveStatus
 from etcdmanager.peering.proto import member_pb2
 from etcdmanager.peering.wire import from_wire, to_wire

@@ -5,15 +5,14 @@ import re
 from pathlib import Path
 
 NODEUP = Path(__file__).parents[3] / "nodeup"
-#: The modules behind apply, rollout and rotate that only receive typed requests.
-STEP_MODULES = ("_apply_*.py", "_rollout_*.py", "_rotate_*.py", "_retry.py", "_stored_config.py", "_agent_warnings.py")
+#: The private modules that turn arguments into typed requests.
+PARSERS = ("request.py", "cluster_options.py")
 
 
 def test_only_parsers_import_argparse() -> None:
     below = [path for path in NODEUP.glob("*/**/*.py") if path.parent.name != "commands"]
-    steps = [path for pattern in STEP_MODULES for path in (NODEUP / "commands").glob(pattern)]
 
-    assert [path.name for path in (*below, *steps) if "import argparse" in path.read_text()] == []
+    assert [path for path in below if path.name not in PARSERS and "import argparse" in path.read_text()] == []
 
 
 def test_no_message_points_to_a_page_that_is_not_installed() -> None:

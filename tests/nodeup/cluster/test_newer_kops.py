@@ -9,8 +9,8 @@ import yaml
 
 from nodeup.cluster.preflight.check import Preflight
 from nodeup.cluster.preflight.report import Severity
-from nodeup.cluster.rollout.client._kops_warnings import find_kops_warnings
-from nodeup.cluster.rollout.client._state_store import read_groups
+from nodeup.cluster.rollout.client._state_store.groups import read_groups
+from nodeup.cluster.rollout.client._survey.kops_warnings import find_kops_warnings
 from tests.nodeup.cluster.base_url import CONFIG, GROUP, apply_base_url
 from tests.nodeup.cluster.preflight.stores import CLUSTER, NOW, edit, write_cluster
 

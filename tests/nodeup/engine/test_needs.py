@@ -12,9 +12,9 @@ import pytest
 
 from agents._pending_steps import PendingStep, read_pending_steps, write_pending_steps
 from agents.errors import TransientError
-from nodeup._activity import Observer, set_observer
-from nodeup.engine._needs import Need, find_need
-from nodeup.engine._optional_wait import OptionalWait
+from nodeup._internal.activity import Observer, set_observer
+from nodeup.engine._internal.needs import Need, find_need
+from nodeup.engine._internal.optional_wait import OptionalWait
 from nodeup.engine.converge import ConvergeResult, StepOutcome, StepStatus, converge
 from nodeup.engine.graph import Step, StepDependency, StepGraph, build_graph
 from nodeup.planners.hooks import CLEANUP_DROP_IN_NAME
@@ -24,7 +24,7 @@ from nodeup.resources.content import FromAsset, LiteralContent
 from nodeup.resources.file import File
 from nodeup.resources.package import DPKG_LOCKS, AptSource, Package
 from nodeup.resources.unit import Unit
-from nodeup.run._pending import (
+from nodeup.run._internal.pending import (
     choose_retry_delay,
     is_settled,
     list_tolerated_in_trial,

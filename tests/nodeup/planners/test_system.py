@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from agents.errors import SpecError
-from nodeup.planners._needrestart import plan_needrestart
+from nodeup.planners._internal.needrestart import plan_needrestart
 from nodeup.planners.containerd import plan_containerd
 from nodeup.planners.context import Profile
 from nodeup.planners.directories import plan_directories

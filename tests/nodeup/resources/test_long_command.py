@@ -10,7 +10,7 @@ import pytest
 
 from agents.errors import DeadlineError
 from agents.host.local import LocalHost
-from nodeup.resources._long_command import run_while_progressing
+from nodeup.resources._internal.long_command import run_while_progressing
 from nodeup.resources.ctr import _read_progress
 from tests.fakes.host import FakeHost
 

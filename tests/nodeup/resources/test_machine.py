@@ -19,7 +19,7 @@ from agents.host.protocol import CommandResult
 from agents.host.rooted import RootedHost
 from nodeup.assets.catalog import AssetSource
 from nodeup.engine.diff import diff_resource
-from nodeup.resources._volume_format import MARKER
+from nodeup.resources._volumes.format import MARKER
 from nodeup.resources.archive import ArchiveMembers
 from nodeup.resources.asset import Asset
 from nodeup.resources.content import FromAsset

@@ -14,7 +14,7 @@ from agents.errors import BusyError, SpecError, TransientError
 from agents.host.local import LocalHost
 from agents.host.protocol import CommandResult
 from nodeup.engine.diff import diff_resource
-from nodeup.resources._follow_up import FollowUpError
+from nodeup.resources._internal.follow_up import FollowUpError
 from nodeup.resources.file_locks import find_lock_holder
 from nodeup.resources.package import (
     APT_LOCKS,

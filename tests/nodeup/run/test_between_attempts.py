@@ -10,7 +10,7 @@ import pytest
 from agents.clock import SystemClock
 from agents.host.rooted import RootedHost
 from nodeup.cli import _build_parser
-from nodeup.commands._apply_attempts import AttemptLoop
+from nodeup.commands._apply.attempts import AttemptLoop
 from nodeup.commands.apply import _parse_request
 from nodeup.engine.undo_records import RecordedRun, generate_run_id, read_last_run_id, write_run
 from nodeup.run.attempt import create_recorder, renew_recorder_if_superseded

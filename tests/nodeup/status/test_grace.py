@@ -7,11 +7,11 @@ from datetime import timedelta
 import pytest
 
 from agents.errors import RefusedError, TransientError
-from nodeup._activity import awaiting_program, report_transfer
+from nodeup._internal.activity import awaiting_program, report_transfer
+from nodeup._internal.fallback import FALLBACK_SCRIPT
 from nodeup.bootstrap.failure import BootstrapFailure, BootstrapFailureReason
 from nodeup.engine.converge import StepOutcome, StepStatus
-from nodeup.paths import _FALLBACK_SCRIPT
-from nodeup.status._grace import GRACE_FILE, VETO_FILE
+from nodeup.status._internal.grace import GRACE_FILE, VETO_FILE
 from nodeup.status.progress import ProgressReporter
 from tests.fakes.clock import FakeClock
 from tests.fakes.host import FakeHost
@@ -23,7 +23,7 @@ class Boot:
     def __init__(self, console) -> None:
         self.host = FakeHost()
         self.clock = FakeClock()
-        self.host.write(_FALLBACK_SCRIPT, b"")
+        self.host.write(FALLBACK_SCRIPT, b"")
         self.progress = ProgressReporter(self.host, self.clock, console=console)
 
     def poll(self) -> int | None:

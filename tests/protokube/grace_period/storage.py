@@ -10,7 +10,7 @@ from contextlib import contextmanager
 from datetime import timedelta
 
 from agents.clock import SystemClock
-from agents.kube._grace_period import KEEP_DELETED_FOR, STATE_LABEL
+from agents.kube._internal.grace_period import KEEP_DELETED_FOR, STATE_LABEL
 from protokube._grace_period.controller import GracePeriodController
 from protokube.renewal.controller import KUBECONFIG
 from tests.aws.provisioner import CLASSES, DRIVER, VOLUMES, running_provisioner

@@ -10,7 +10,7 @@ import time
 import pytest
 import yaml
 
-from agents.kube._grace_period import ERASE_AFTER, KEEP_DELETED_FOR, PROVISIONED_BY
+from agents.kube._internal.grace_period import ERASE_AFTER, KEEP_DELETED_FOR, PROVISIONED_BY
 from agents.kube.api import KubeApi
 from protokube._grace_period.notices import ORPHANS_NAME
 from protokube._grace_period.output import list_waiting_rows

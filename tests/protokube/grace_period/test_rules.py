@@ -8,7 +8,7 @@ from datetime import timedelta
 import pytest
 
 from agents.errors import SpecError, TransientError
-from agents.kube._grace_period import (
+from agents.kube._internal.grace_period import (
     COUNTDOWN,
     ERASE_AFTER,
     KEEP_DELETED_FOR,

@@ -12,9 +12,9 @@ from dataclasses import replace
 from datetime import timedelta
 
 from agents.errors import ConflictError, NotFoundError
-from agents.kube._grace_period import KEEP_DELETED_FOR, PROVISIONED_BY, get_setting
+from agents.kube._internal.grace_period import KEEP_DELETED_FOR, PROVISIONED_BY, get_setting
 from etcdmanager.object_history.objects.names import ObjectKey
-from etcdmanager.object_history.undelete._kinds._claim import build_binding_patch
+from etcdmanager.object_history.undelete._kinds.claim import build_binding_patch
 from protokube._grace_period.claims import Claims
 from protokube._grace_period.executor import Executor
 from protokube._grace_period.inventory import Inventory

@@ -11,10 +11,10 @@ from hypothesis import strategies as st
 from agents.exit_codes import ExitCode
 from agents.kube.node_annotations import TASK_JOURNAL_FILE
 from nodeup.doctor.rules import RULES
+from protokube.health._internal.pending_steps import build_pending_conditions
 from protokube.health.conditions import (
     PROBLEM_CONDITION,
     Finding,
-    _build_pending_conditions,
     build_drift_condition,
     build_events,
     build_problem_condition,
@@ -123,8 +123,8 @@ def test_new_healthy_node_creates_no_event() -> None:
 
 
 def test_pending_steps_are_a_condition_from_the_first_one_on() -> None:
-    assert _build_pending_conditions(NODE, []) == {}
-    conditions = _build_pending_conditions(NODE, ["package:chrony"])
+    assert build_pending_conditions(NODE, []) == {}
+    conditions = build_pending_conditions(NODE, ["package:chrony"])
     assert conditions["ConfigurationPending"].status == "True"
     assert "package:chrony" in conditions["ConfigurationPending"].message
-    assert _build_pending_conditions(replace(NODE, conditions=conditions), [])["ConfigurationPending"].status == "False"
+    assert build_pending_conditions(replace(NODE, conditions=conditions), [])["ConfigurationPending"].status == "False"

@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from agents.values._counts import count_of
 from etcdmanager.daemon.leader import actions as a
-from etcdmanager.daemon.leader._keep_actions import RestoreExactly
-from etcdmanager.daemon.leader._stall_actions import MoveRaftLeaderAway
+from etcdmanager.daemon.leader._internal.keep_actions import RestoreExactly
+from etcdmanager.daemon.leader._internal.stall_actions import MoveRaftLeaderAway
 from etcdmanager.daemon.leader.state.view import ClusterView
 from etcdmanager.stored.control.backup_request import REASON_REQUEST
 

@@ -10,7 +10,7 @@
                                                                                 │
     receipt, and a request to back the replaced data up ◀──finish── verified ◀──verify── swapped, serving ◀──commit all
 
-A restore that keeps objects (`_restore_keep`) rehearses that before the fence. It swaps at once but in quarantine, and
+A restore that keeps objects (`_keep.rules`) rehearses that before the fence. It swaps at once but in quarantine, and
 holds the clients after that:
 
     point of no return ──commit all──▶ swapped ──verify──▶ verified ──keep──▶ kept ──hold, open all──▶ serving ──finish
@@ -38,10 +38,10 @@ from __future__ import annotations
 from datetime import timedelta
 
 from etcdmanager.daemon.leader import actions as a
-from etcdmanager.daemon.leader.rules._restore_keep import will_keep_objects
+from etcdmanager.daemon.leader.rules._internal.stragglers import waits_for_stragglers
+from etcdmanager.daemon.leader.rules._keep.rules import will_keep_objects
 from etcdmanager.daemon.leader.rules.restore_claim import format_restore_command
 from etcdmanager.daemon.leader.rules.restore_peers import (
-    _waits_for_stragglers,
     can_skip_stragglers,
     find_old_cluster_peers,
     find_peers_to_switch,
@@ -186,7 +186,7 @@ def verify_restored(view: Restoring) -> a.RuleResult:
     if claim is None or claim.committing_at is None:
         return None
     serving = find_serving_restored_peers(view, claim)
-    waits_for_all = claim.verified_at is None and _waits_for_stragglers(view, claim)
+    waits_for_all = claim.verified_at is None and waits_for_stragglers(view, claim)
     required = len(claim.members) if waits_for_all else quorum_size(len(claim.members))
     if len(serving) < required:
         not_serving = sorted(set(claim.members) - {p.id for p in serving})

@@ -2,16 +2,12 @@
 
 from __future__ import annotations
 
-from datetime import timedelta
-
-from etcdmanager.daemon.leader.rules.quarantine import STRAGGLER_TIMEOUT, is_raft_leader
+from etcdmanager.daemon.leader.rules._internal.stragglers import waits_for_stragglers
+from etcdmanager.daemon.leader.rules.quarantine import is_raft_leader
 from etcdmanager.daemon.leader.state.view import DataDirState, ObservedPeer, Restoring, find_majority_token
 from etcdmanager.etcd.quorum import quorum_size
 from etcdmanager.stored.control.claim import RestoreClaim
 from etcdmanager.stored.control.replaced_data import ReplacedData
-
-#: A restore that keeps objects admits no client while it waits for a member, so the wait must fit into the hold.
-_QUARANTINED_STRAGGLER_TIMEOUT = timedelta(seconds=10)
 
 
 def identify_replaced_data(configured: tuple[ObservedPeer, ...]) -> ReplacedData | None:
@@ -74,11 +70,6 @@ def can_skip_stragglers(view: Restoring, claim: RestoreClaim) -> bool:
     That is the case some time after the point of no return, provided that a quorum is serving the restored data. The
     remaining members, reachable or not, switch later or are replaced.
     """
-    if _waits_for_stragglers(view, claim):
+    if waits_for_stragglers(view, claim):
         return False
     return len(find_serving_restored_peers(view, claim)) >= quorum_size(len(claim.members))
-
-
-def _waits_for_stragglers(view: Restoring, claim: RestoreClaim) -> bool:
-    timeout = _QUARANTINED_STRAGGLER_TIMEOUT if claim.keeps_latest else STRAGGLER_TIMEOUT
-    return claim.committing_at is None or view.seen.now - claim.committing_at <= timeout

@@ -23,7 +23,7 @@ from etcdmanager.daemon.leader.actions import CompareHashes, Notice, RuleResult,
 from etcdmanager.daemon.leader.rules.backups import is_backup_of_running_cluster, rank_backup_sources
 from etcdmanager.daemon.leader.state.maintenance import HashComparison
 from etcdmanager.daemon.leader.state.view import ObservedPeer, Running
-from etcdmanager.etcd._disk_space import SpaceNeed, find_shortage
+from etcdmanager.etcd._internal.disk_space import SpaceNeed, find_shortage
 from etcdmanager.etcd.features import satisfies_version
 from etcdmanager.etcd.quorum import MAX_RAFT_LAG
 

@@ -21,10 +21,6 @@ from etcdmanager.daemon.leader.state.backup_stats import NO_BACKUPS, LatestBacku
 #: Error code of a hash comparison in which a member did not finish in time.
 HASH_TIMED_OUT = "hash-timeout"
 _REVISION_SAMPLE_INTERVAL = timedelta(minutes=1)
-#: Backoff after an automatic defragmentation has failed. Each attempt interrupts a member and may crash it. The first
-#: delay equals the defragmentation timeout, because the failed attempt may still be running.
-_FIRST_DEFRAGMENT_BACKOFF = timedelta(minutes=2)
-_MAX_DEFRAGMENT_BACKOFF = timedelta(hours=6)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

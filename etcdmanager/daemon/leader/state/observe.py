@@ -19,7 +19,7 @@ from agents.values._counts import count_of
 from agents.values.versions import Version, try_parse_version
 from etcdmanager.config.spec import ClusterSpec
 from etcdmanager.daemon.leader.dependencies import LeaderDependencies
-from etcdmanager.daemon.leader.state._executed_commands import was_executed
+from etcdmanager.daemon.leader.state._internal.executed_commands import was_executed
 from etcdmanager.daemon.leader.state.backup_stats import find_latest_backups
 from etcdmanager.daemon.leader.state.control_reader import ControlReader, ControlState
 from etcdmanager.daemon.leader.state.maintenance import DEFAULT_MAINTENANCE, MaintenancePolicy
@@ -40,8 +40,8 @@ from etcdmanager.daemon.leader.state.view import (
 )
 from etcdmanager.etcd.log_line import find_exit_reason
 from etcdmanager.etcd.responses import Alarm, Member
-from etcdmanager.peering._kept import KEEPS_LATEST, KEEPS_RECORDS
-from etcdmanager.peering._probe import ProgressMonitor
+from etcdmanager.peering._health.probe import ProgressMonitor
+from etcdmanager.peering._internal.kept import KEEPS_LATEST, KEEPS_RECORDS
 from etcdmanager.peering.live import to_live_status
 from etcdmanager.peering.messages import WORK, EtcdCluster, EtcdState, MemberDescription, MemberInfo, RestorePhase
 from etcdmanager.stored.backups.formats.restorable import DataVersion

@@ -27,12 +27,12 @@ from etcdmanager.daemon.leader.state.running_backup import RunningBackup
 from etcdmanager.etcd.features import get_major_minor, satisfies_version
 from etcdmanager.etcd.quorum import quorum_size
 from etcdmanager.etcd.responses import Member, RaisedAlarm, parse_alarms
-from etcdmanager.peering._health import is_healthy
-from etcdmanager.peering._latency import RecentLatency
+from etcdmanager.peering._health.verdict import is_healthy
+from etcdmanager.peering._internal.latency import RecentLatency
 from etcdmanager.peering.messages import LiveStatus, PreparedRestore
 from etcdmanager.peering.work import RunningWork
 from etcdmanager.stored.backups.formats.restorable import DataVersion
-from etcdmanager.stored.control._keep_progress import KeepProgress
+from etcdmanager.stored.control._internal.keep_progress import KeepProgress
 from etcdmanager.stored.control.backup_name import IMPORTED_SUFFIX, WRONG_CLOCK_REPORT_PERIOD
 from etcdmanager.stored.control.backup_request import BackupRequest
 from etcdmanager.stored.control.claim import RestoreClaim

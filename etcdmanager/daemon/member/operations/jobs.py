@@ -28,17 +28,18 @@ from agents.errors import (
     none_on_error,
 )
 from agents.values.etcd_quota import effective_quota_bytes
-from etcdmanager.config.spec import ClusterSpec, _kops_config_base_from_url, kops_cluster_from_url
+from etcdmanager.config._internal.kops_url import kops_config_base_from_url
+from etcdmanager.config.spec import ClusterSpec, kops_cluster_from_url
 from etcdmanager.daemon.member.loop import MemberController
 from etcdmanager.daemon.member.operations.logical_restore import copy_backup_into_etcd
 from etcdmanager.daemon.member.runtime.local_etcd import LocalEtcd, LocalEtcdAddress
 from etcdmanager.daemon.member.storage.layout import validate_cluster_token
 from etcdmanager.daemon.member.storage.restore_journal import RestoreIntent
 from etcdmanager.daemon.member.storage.trash import token_from_trash_name
-from etcdmanager.etcd._disk_space import need_to_defragment, require_space
+from etcdmanager.etcd._internal.disk_space import need_to_defragment, require_space
 from etcdmanager.etcd.client import EtcdClient
 from etcdmanager.peering import messages as m
-from etcdmanager.peering._kept import ATTEMPT_KEY, KeepLatestRequest, KeptObjects
+from etcdmanager.peering._internal.kept import ATTEMPT_KEY, KeepLatestRequest, KeptObjects
 from etcdmanager.peering.work import WorkKind
 from etcdmanager.stored.backups.formats.key_sources import create_key_source
 from etcdmanager.stored.backups.formats.wal import read_log_end
@@ -54,7 +55,7 @@ from etcdmanager.stored.control.backup_store import open_backup_store
 from etcdmanager.stored.replication.spool import UploadFailures
 
 if TYPE_CHECKING:
-    from etcdmanager.daemon.member.operations._keep_latest import Groundwork
+    from etcdmanager.daemon.member.operations._keep.write import Groundwork
 
 log = logging.getLogger(__name__)
 
@@ -360,8 +361,8 @@ class MemberJobs:
             TransientError: If the local etcd does not run the data that the request needs.
         """
         # These modules take 2 MiB, and only a restore needs them.
-        from etcdmanager.daemon.member.operations._keep_latest import Groundwork, KeepLatestJob
-        from etcdmanager.object_history.apiserver._at_rest_keys import find_encryption_configs
+        from etcdmanager.daemon.member.operations._keep.write import Groundwork, KeepLatestJob
+        from etcdmanager.object_history.apiserver._internal.at_rest_keys import find_encryption_configs
         from etcdmanager.stored.backups._facts.at_rest import AtRestCipher
 
         setup = self._member.setup
@@ -373,7 +374,7 @@ class MemberJobs:
                 request=request,
                 client=client._with_guard(ATTEMPT_KEY, request.attempt.encode()) if request.attempt else client,  # noqa: SLF001
                 backups=await self._open_backup_store(request.storage),
-                cipher=AtRestCipher(partial(find_encryption_configs, _kops_config_base_from_url(request.storage))),
+                cipher=AtRestCipher(partial(find_encryption_configs, kops_config_base_from_url(request.storage))),
                 groundwork=groundwork,
                 scratch=self._scratch,
                 quota_bytes=effective_quota_bytes(setup.config.etcd_environment),

@@ -37,7 +37,7 @@ from etcdmanager.daemon.member.runtime import procfs
 from etcdmanager.daemon.member.runtime.data_dir_users import is_foreign_etcd
 from etcdmanager.daemon.member.runtime.process_handle import ProcessHandle
 from etcdmanager.daemon.member.step import MIN_STABLE_UPTIME, StopGrace
-from etcdmanager.etcd._disk_space import SpaceNeed, require_space
+from etcdmanager.etcd._internal.disk_space import SpaceNeed, require_space
 from etcdmanager.etcd.log_line import find_exit_reason
 
 log = logging.getLogger(__name__)

@@ -30,7 +30,7 @@ from agents.values.sizes import format_size
 from agents.values.versions import Version
 from etcdmanager.object_history.apiserver.configuration import build_files
 from etcdmanager.object_history.apiserver.launcher import ScratchApiServer, read_failure_reason, run_etcd, run_server
-from etcdmanager.object_history.apiserver.rehearsal._flags import (
+from etcdmanager.object_history.apiserver.rehearsal._internal.flags import (
     ETCD_URL,
     OWN_FILES,
     SERVER_NAME,
@@ -39,17 +39,17 @@ from etcdmanager.object_history.apiserver.rehearsal._flags import (
     get_secure_port,
     list_unchecked_features,
 )
-from etcdmanager.object_history.apiserver.rehearsal._objects import (
+from etcdmanager.object_history.apiserver.rehearsal._internal.objects import (
     ObjectReader,
     ReadResult,
     StoredObjects,
     group_by_resource,
     is_built_in,
 )
-from etcdmanager.object_history.apiserver.rehearsal._older_api import ApiVersion, compare_apis, describe_api
-from etcdmanager.object_history.apiserver.rehearsal._pod_specs import find_pod_losses
-from etcdmanager.object_history.apiserver.rehearsal._report import RehearsalReport
-from etcdmanager.object_history.apiserver.rehearsal._sandbox import build_root, enter_sandbox
+from etcdmanager.object_history.apiserver.rehearsal._internal.older_api import ApiVersion, compare_apis, describe_api
+from etcdmanager.object_history.apiserver.rehearsal._internal.pod_specs import find_pod_losses
+from etcdmanager.object_history.apiserver.rehearsal._internal.report import RehearsalReport
+from etcdmanager.object_history.apiserver.rehearsal._internal.sandbox import build_root, enter_sandbox
 from etcdmanager.object_history.apiserver.static_pod import ENCRYPTION_FLAG, ComponentContainer
 from etcdmanager.object_history.apiserver.view import READY_PATH, write_scratch_database
 from etcdmanager.object_history.apiserver.view_contents import select_keys

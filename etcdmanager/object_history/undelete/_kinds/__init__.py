@@ -1,4 +1,4 @@
-"""The handlers of the kinds that need special treatment. `_handler.Handler` is their interface.
+"""The handlers of the kinds that need special treatment. `_internal.handler.Handler` is their interface.
 
 Every module in this package is loaded, so a new kind needs only a new file.
 """
@@ -11,7 +11,7 @@ from functools import cache
 from importlib import import_module
 
 from etcdmanager.object_history.objects.names import ObjectKey
-from etcdmanager.object_history.undelete._handler import ANY_CUSTOM, Handler
+from etcdmanager.object_history.undelete._internal.handler import ANY_CUSTOM, Handler
 from etcdmanager.object_history.undelete.model import is_custom_resource
 
 

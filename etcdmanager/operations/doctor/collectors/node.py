@@ -24,7 +24,7 @@ from etcdmanager.daemon.member.storage.layout import MemberLayout
 from etcdmanager.daemon.member.storage.state import CorruptState, NoState, ParsedMemberState, StateFile, StoredState
 from etcdmanager.daemon.member.tls.inventory import inspect_certificates, iter_expected_certificates
 from etcdmanager.daemon.status.model import ManagerStatus
-from etcdmanager.etcd._latency_window import WINDOW
+from etcdmanager.etcd._internal.latency_window import WINDOW
 from etcdmanager.etcd.binaries import EtcdBinaryFinder
 from etcdmanager.operations.doctor.view import (
     DataFilesystem,
@@ -34,7 +34,7 @@ from etcdmanager.operations.doctor.view import (
     ManagerUnitState,
     VolumeProblem,
 )
-from etcdmanager.peering._latency import BACKEND_COMMIT, WAL_FSYNC
+from etcdmanager.peering._internal.latency import BACKEND_COMMIT, WAL_FSYNC
 
 _COMMAND_TIMEOUT = timedelta(seconds=5)
 _STARTED = "ExecMainStartTimestampMonotonic"

@@ -7,7 +7,8 @@ lists the rules, and a test checks that the two lists match. A rule ID is never 
 from __future__ import annotations
 
 from agents.diagnostics.diagnosis import DoctorRule
-from etcdmanager.operations.doctor.rules import _settings, _upstream, cluster, node, store
+from etcdmanager.operations.doctor.rules import cluster, node, store
+from etcdmanager.operations.doctor.rules._internal import leader_problems, settings, upstream
 from etcdmanager.operations.doctor.view import DoctorView
 
 RULES: tuple[DoctorRule[DoctorView], ...] = (
@@ -26,11 +27,9 @@ RULES: tuple[DoctorRule[DoctorView], ...] = (
     DoctorRule(id="EM015", title="a backup store operation failed", check=store.check_store_operations),
     DoctorRule(id="EM016", title="the backup store cannot hold the leader lock", check=store.check_store_supports_lock),
     DoctorRule(id="EM053", title="deleted backups can be brought back", check=store.check_deleted_backups),
-    DoctorRule(id="EM017", title="upstream etcd-manager is the leader", check=_upstream.check_leader_is_upstream),
-    DoctorRule(id="EM018", title="upstream etcd-manager has stopped taking backups", check=_upstream.check_backups),
-    DoctorRule(
-        id="EM019", title="a restore is queued for upstream etcd-manager", check=_upstream.check_queued_restores
-    ),
+    DoctorRule(id="EM017", title="upstream etcd-manager is the leader", check=upstream.check_leader_is_upstream),
+    DoctorRule(id="EM018", title="upstream etcd-manager has stopped taking backups", check=upstream.check_backups),
+    DoctorRule(id="EM019", title="a restore is queued for upstream etcd-manager", check=upstream.check_queued_restores),
     DoctorRule(id="EM012", title="a machine's clock differs from the store's clock", check=store.check_clock_skew),
     DoctorRule(id="EM013", title="this machine's clock is not synchronized", check=node.check_time_sync),
     DoctorRule(
@@ -72,7 +71,7 @@ RULES: tuple[DoctorRule[DoctorView], ...] = (
     DoctorRule(
         id="EM042", title="members are quarantined although no restore is in progress", check=cluster.check_quarantine
     ),
-    DoctorRule(id="EM039", title="a disk is too full to defragment", check=cluster._check_room_to_defragment),  # noqa: SLF001
+    DoctorRule(id="EM039", title="a disk is too full to defragment", check=leader_problems.check_room_to_defragment),
     DoctorRule(id="EM043", title="an etcd alarm is active", check=cluster.check_alarms),
     DoctorRule(id="EM044", title="members have inconsistent data", check=cluster.check_data_consistency),
     DoctorRule(id="EM045", title="a database is above 80 % of its quota", check=cluster.check_database_quota),
@@ -116,10 +115,10 @@ RULES: tuple[DoctorRule[DoctorView], ...] = (
     DoctorRule(
         id="EM090",
         title="backups are unencrypted because a setting is ignored",
-        check=_settings.check_ignored_encryption,
+        check=settings.check_ignored_encryption,
     ),
     DoctorRule(
-        id="EM091", title="a setting is unknown, misplaced or duplicated", check=_settings.check_ignored_settings
+        id="EM091", title="a setting is unknown, misplaced or duplicated", check=settings.check_ignored_settings
     ),
     DoctorRule(
         id="EM075",

@@ -7,10 +7,9 @@ from collections.abc import Iterator
 from agents.diagnostics.diagnosis import DiagnosedProblem, critical_problem, warning_problem
 from agents.values._counts import count_of
 from etcdmanager.daemon.status.formatting import format_count, format_size
-from etcdmanager.daemon.status.read import ReportedProblem
-from etcdmanager.etcd._disk_space import NO_ROOM_TO_DEFRAGMENT, VOLUME_HINT
+from etcdmanager.operations.doctor.rules._internal.leader_problems import find_leader_problem
 from etcdmanager.operations.doctor.view import DoctorView
-from etcdmanager.peering._health import STALL_DESCRIPTION, STALL_HINT
+from etcdmanager.peering._health.verdict import STALL_DESCRIPTION, STALL_HINT
 
 #: Fraction of the quota above which etcd's documentation recommends planning for more space or defragmentation.
 _QUOTA_WARNING_RATIO = 0.8
@@ -171,16 +170,6 @@ def check_database_quota(view: DoctorView) -> Iterator[DiagnosedProblem]:
             )
 
 
-def _check_room_to_defragment(view: DoctorView) -> Iterator[DiagnosedProblem]:
-    """Report a defragmentation that the leader skips. During an alarm, etcd rejects writes until it has run."""
-    if problem := _find_leader_problem(view, NO_ROOM_TO_DEFRAGMENT):
-        yield (critical_problem if view.cluster.alarms else warning_problem)(
-            "the leader cannot defragment a database, because its disk is too full",
-            evidence=problem.reason,
-            fix=problem.hint or VOLUME_HINT,
-        )
-
-
 def check_data_consistency(view: DoctorView) -> Iterator[DiagnosedProblem]:
     """Report members whose keys differ from those of the other members at the same revision."""
     if odd := view.cluster.inconsistent_members:
@@ -284,7 +273,7 @@ def check_deltas(view: DoctorView) -> Iterator[DiagnosedProblem]:
 
 def _leader_problem_reason(view: DoctorView, code: str) -> str:
     """Return the reason text of the problem that the leader reports under this code, or "" if there is none."""
-    problem = _find_leader_problem(view, code)
+    problem = find_leader_problem(view, code)
     return problem.reason if problem is not None else ""
 
 
@@ -293,10 +282,5 @@ def _leader_problem_hint(view: DoctorView, code: str) -> str:
 
     The leader's hint is preferred to the doctor's own, because the leader has information that is not in its report.
     """
-    problem = _find_leader_problem(view, code) or _find_leader_problem(view, f"{code}-by-version")
+    problem = find_leader_problem(view, code) or find_leader_problem(view, f"{code}-by-version")
     return problem.hint if problem is not None else ""
-
-
-def _find_leader_problem(view: DoctorView, code: str) -> ReportedProblem | None:
-    problems = view.report.problems if view.report is not None else ()
-    return next((problem for problem in problems if problem.reason.startswith(f"{code}:")), None)

@@ -12,9 +12,9 @@ from agents.values.durations import format_age
 from agents.values.timestamps import format_timestamp
 from agents.values.versions import Version
 from etcdmanager.daemon.member.tls.inventory import MemberCertificate
-from etcdmanager.daemon.status._slow_disk import SLOW_DISK_HINT, list_slow_disks
+from etcdmanager.daemon.status._internal.slow_disk import SLOW_DISK_HINT, list_slow_disks
 from etcdmanager.daemon.status.formatting import format_size
-from etcdmanager.etcd._disk_space import find_shortage, need_restore_reserve
+from etcdmanager.etcd._internal.disk_space import find_shortage, need_restore_reserve
 from etcdmanager.operations.doctor.view import DoctorView
 
 _MIN_FREE_SPACE_RATIO = 0.1

@@ -13,7 +13,7 @@ from agents.stores.protocol import STORE_ARCHIVED
 from agents.values.backup_layout import META
 from agents.values.object_versions import ObjectVersion
 from agents.waiting import retry
-from etcdmanager.operations.recovery.deleted_state._layout import BACKUPS, CONFIG, get_stage
+from etcdmanager.operations.recovery.deleted_state._internal.layout import BACKUPS, CONFIG, get_stage
 from etcdmanager.operations.recovery.deleted_state.plan import StatePlan, StateRequest, format_keys, plan_state_recovery
 
 _PARALLEL_COPIES = 16

@@ -14,7 +14,7 @@ from agents.values.backup_layout import CONTROL, CREATED_KEY, META, SNAPSHOT
 from agents.values.names import format_names
 from agents.values.object_versions import Availability, ObjectVersion
 from agents.values.timestamps import format_timestamp
-from etcdmanager.operations.recovery.deleted_state._deletions import (
+from etcdmanager.operations.recovery.deleted_state._internal.deletions import (
     NEVER,
     Deletion,
     History,
@@ -22,15 +22,15 @@ from etcdmanager.operations.recovery.deleted_state._deletions import (
     choose_deletion,
     find_deletions,
 )
-from etcdmanager.operations.recovery.deleted_state._directory import ClusterDirectory
-from etcdmanager.operations.recovery.deleted_state._layout import (
+from etcdmanager.operations.recovery.deleted_state._internal.directory import ClusterDirectory
+from etcdmanager.operations.recovery.deleted_state._internal.layout import (
     BACKUPS,
     CA_KEYS,
     COMPLETED_SPEC,
     CONFIG,
     is_key_material,
 )
-from etcdmanager.operations.recovery.deleted_state._selection import (
+from etcdmanager.operations.recovery.deleted_state._internal.selection import (
     Selection,
     find_deleted_backup_files,
     find_missing_state,

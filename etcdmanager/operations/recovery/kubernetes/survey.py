@@ -15,12 +15,14 @@ from agents.stores.kops_state import ClusterState
 from agents.values.timestamps import format_second
 from etcdmanager.daemon.status.upstream import find_upstream_cluster
 from etcdmanager.object_history.timeline.timeline import KeyState, Timeline, TimelinePoint
-from etcdmanager.operations.recovery.kubernetes._attempt import Attempt
-from etcdmanager.operations.recovery.kubernetes._impact import find_changes
-from etcdmanager.operations.recovery.kubernetes._inventory import Inventory, Kind, UnreadableObjectError
-from etcdmanager.operations.recovery.kubernetes._keeping import add_prediction, explain_exact_restore, has_kept_objects
-from etcdmanager.operations.recovery.kubernetes._preview import Previewer
-from etcdmanager.operations.recovery.kubernetes._readers import (
+from etcdmanager.operations.recovery.kubernetes._effects.impact import add_changes
+from etcdmanager.operations.recovery.kubernetes._effects.keeping import (
+    add_prediction,
+)
+from etcdmanager.operations.recovery.kubernetes._effects.preview import Previewer
+from etcdmanager.operations.recovery.kubernetes._reading.attempt import Attempt
+from etcdmanager.operations.recovery.kubernetes._reading.inventory import Inventory, Kind, UnreadableObjectError
+from etcdmanager.operations.recovery.kubernetes._reading.readers import (
     KEEPING_PLAN_KINDS,
     PLAN_KINDS,
     PLAN_SECONDS,
@@ -39,7 +41,6 @@ from etcdmanager.operations.recovery.restore_plan import RestorePlan
 from etcdmanager.operations.target.target import Target
 from etcdmanager.stored.backups.formats.keyspace import open_keyspace
 from etcdmanager.stored.backups.verifying.verify import VerifiedBackup
-from etcdmanager.stored.control.receipt import RestoreReceipt
 
 #: The longest time by which the rules for kept objects delay a restore, once both sides have responded.
 _PREVIEW_SECONDS = 90.0
@@ -161,13 +162,6 @@ def _list_returned(survey: KubernetesSurvey, backup: str, pre_restore: str, dead
         return previewer.compare_with(_locate_backup(pre_restore)).returned
 
 
-def _apply_outcome(survey: KubernetesSurvey, receipt: RestoreReceipt | None) -> KubernetesSurvey:
-    """Return the comparison for the restore that the leader really ran. `receipt` is None if upstream ran it."""
-    reason = explain_exact_restore(receipt, survey.impact)
-    impact = replace(survey.impact, keeps_latest=has_kept_objects(receipt), exact_because=reason)
-    return _update_findings(replace(survey, impact=impact))
-
-
 def _explain_exact(
     target: Target, plan: RestorePlan | PointInTimePlan, deadline: float, *, clone: bool, exact: bool
 ) -> str:
@@ -263,11 +257,7 @@ def _compare(survey: KubernetesSurvey, replaced: Inventory, source: str) -> Kube
 
 
 def _update_findings(survey: KubernetesSurvey) -> KubernetesSurvey:
-    if survey.backup is None or survey.replaced is None:
-        return survey
-    keeps_latest = survey.impact.keeps_latest
-    changes = find_changes(survey.backup, survey.replaced, keeps_latest=keeps_latest)
-    return replace(survey, impact=replace(survey.impact, changes=changes))
+    return replace(survey, impact=add_changes(survey.impact, survey.backup, survey.replaced))
 
 
 def _explain_failure(survey: KubernetesSurvey, cause: str) -> RestoreImpact:

@@ -8,9 +8,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from agents.errors import AccessError, AgentError, DeadlineError, TransientError
-from etcdmanager.operations.recovery.kubernetes._attempt import Attempt
-from etcdmanager.operations.recovery.kubernetes._decryption import is_decryption_failure
-from etcdmanager.operations.recovery.kubernetes._health import (
+from etcdmanager.operations.recovery.kubernetes._effects.health import (
     ASSESSED_KINDS,
     Assessment,
     Baseline,
@@ -19,11 +17,13 @@ from etcdmanager.operations.recovery.kubernetes._health import (
     find_stranded,
     find_uncovered,
 )
-from etcdmanager.operations.recovery.kubernetes._impact import find_rescued_volumes
-from etcdmanager.operations.recovery.kubernetes._inventory import Inventory, Kind
-from etcdmanager.operations.recovery.kubernetes._keeping import has_kept_objects
-from etcdmanager.operations.recovery.kubernetes._readers import DECRYPTION_TIMEOUT, ClusterIdentity
-from etcdmanager.operations.recovery.kubernetes._workload_watch import WorkloadWatch
+from etcdmanager.operations.recovery.kubernetes._effects.impact import find_rescued_volumes
+from etcdmanager.operations.recovery.kubernetes._effects.keeping import has_kept_objects
+from etcdmanager.operations.recovery.kubernetes._effects.workload_watch import WorkloadWatch
+from etcdmanager.operations.recovery.kubernetes._reading.attempt import Attempt
+from etcdmanager.operations.recovery.kubernetes._reading.decryption import is_decryption_failure
+from etcdmanager.operations.recovery.kubernetes._reading.inventory import Inventory, Kind
+from etcdmanager.operations.recovery.kubernetes._reading.readers import DECRYPTION_TIMEOUT, ClusterIdentity
 from etcdmanager.operations.recovery.kubernetes.model import ClusterOutcome, Concern
 from etcdmanager.operations.recovery.kubernetes.survey import KubernetesSurvey
 from etcdmanager.stored.control.receipt import RestoreReceipt

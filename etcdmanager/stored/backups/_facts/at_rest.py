@@ -19,7 +19,7 @@ from functools import cached_property
 
 from agents.errors import NotFoundError
 from agents.kube.encryption_config import EncryptionConfig
-from etcdmanager.stored.backups.contents._cbor import CBOR_PREFIX
+from etcdmanager.stored.backups.contents._internal.cbor import CBOR_PREFIX
 from etcdmanager.stored.backups.contents.kubernetes_value import describe_value
 from etcdmanager.stored.backups.formats.keyspace import format_key
 

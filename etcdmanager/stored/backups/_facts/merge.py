@@ -9,7 +9,7 @@ from datetime import datetime
 from itertools import chain, islice
 
 from agents.errors import RefusedError
-from etcdmanager.peering._kept import KEEP_STEPS, KeptCount, KeptFinding, KeptObjects
+from etcdmanager.peering._internal.kept import KEEP_STEPS, KeptCount, KeptFinding, KeptObjects
 from etcdmanager.stored.backups._facts.comparison import History, add_history, compare, list_history_keys
 from etcdmanager.stored.backups._facts.declarations import apply_declarations
 from etcdmanager.stored.backups._facts.dependencies import remove_lost_dependencies

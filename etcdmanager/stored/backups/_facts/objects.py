@@ -24,7 +24,7 @@ from etcdmanager.stored.backups._facts.headers import (
 from etcdmanager.stored.backups._facts.kinds import MACHINES, Kind
 from etcdmanager.stored.backups._facts.schema import load_message_classes
 from etcdmanager.stored.backups._facts.sources import Source
-from etcdmanager.stored.backups.contents._cbor import convert_to_json, encode_like, is_cbor
+from etcdmanager.stored.backups.contents._internal.cbor import convert_to_json, encode_like, is_cbor
 from etcdmanager.stored.backups.contents.kubernetes_value import is_encrypted, is_protobuf
 
 _PROTOBUF_PREFIX = b"k8s\0"

@@ -9,7 +9,7 @@ from __future__ import annotations
 from functools import cache
 from typing import Any
 
-from etcdmanager.stored.backups.contents._message_classes import build_message_classes
+from etcdmanager.stored.backups.contents._internal.message_classes import build_message_classes
 
 _MESSAGES = {
     "Envelope": "typeMeta:1:TypeMeta raw:2:bytes",

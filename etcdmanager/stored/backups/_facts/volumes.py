@@ -6,7 +6,7 @@ that state after a restore, unless it already was before.
 
 from __future__ import annotations
 
-from agents.kube._grace_period import is_held
+from agents.kube._internal.grace_period import is_held
 from etcdmanager.stored.backups._facts.kinds import Kind
 from etcdmanager.stored.backups._facts.objects import KubeObject, Objects
 from etcdmanager.stored.backups._facts.owners import (

@@ -33,8 +33,8 @@ from etcdmanager.stored.backups.formats.bolt import is_etcd_database, read_conte
 from etcdmanager.stored.backups.formats.data_directory import DataDirectory, replace_path_in_error
 from etcdmanager.stored.backups.formats.encryption_keys import KeySource, no_keys
 from etcdmanager.stored.backups.formats.wal import read_log_member_id
-from etcdmanager.stored.backups.importing import _unpacking as unpacking
-from etcdmanager.stored.backups.importing._file_formats import (
+from etcdmanager.stored.backups.importing._unpacking import archives as unpacking
+from etcdmanager.stored.backups.importing._unpacking.formats import (
     FileFormat,
     build_not_a_snapshot_error,
     diagnose_wrong_file_by_content,

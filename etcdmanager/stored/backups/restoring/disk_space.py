@@ -15,12 +15,9 @@ from typing import IO
 
 from agents.errors import RefusedError
 from agents.values.sizes import format_size
-from etcdmanager.etcd._disk_space import SpaceNeed, find_shortage
+from etcdmanager.etcd._internal.disk_space import SpaceNeed, find_shortage
+from etcdmanager.stored.backups.restoring._internal.space_estimate import FIXED_BYTES, estimate_restore_bytes
 
-#: Space for two preallocated WAL files, and a reserve for the etcd that is running on the same volume.
-_FIXED_BYTES = 256 << 20
-#: Maximum space for the blocks that the tool has copied but that are not freed yet.
-_MAX_OVERLAP_BYTES = 512 << 20
 #: A backup's page check takes a few percent of the database's size, and leaves a sixteenth free for etcd.
 _PAGE_CHECK_DIVISOR = 8
 #: Shares of an ext4 volume that are left after its metadata, and after the 5% that are reserved for root.
@@ -35,16 +32,16 @@ def compute_salvage_space(data_bytes: int) -> int:
 
     The directory is copied, and the backup's page check takes a few percent more.
     """
-    return data_bytes + data_bytes // _PAGE_CHECK_DIVISOR + _FIXED_BYTES // 2
+    return data_bytes + data_bytes // _PAGE_CHECK_DIVISOR + FIXED_BYTES // 2
 
 
 def describe_space_shortage(member: str, *, free_bytes: int, backup_bytes: int, live_bytes: int) -> str:
     """Describe a volume that is too small for a restore or its pre-restore backup, or return "". No I/O."""
-    to_restore = find_shortage(_need_to_restore(backup_bytes), free_bytes)
+    to_restore = find_shortage(estimate_restore_bytes(backup_bytes), free_bytes)
     # The pre-restore backup reads the replaced database in place, so only its page check needs space.
     undo_bytes = backup_bytes + live_bytes // _PAGE_CHECK_DIVISOR
     to_undo = find_shortage(
-        SpaceNeed(purpose="verify the pre-restore backup", written_bytes=undo_bytes, reserve_bytes=_FIXED_BYTES),
+        SpaceNeed(purpose="verify the pre-restore backup", written_bytes=undo_bytes, reserve_bytes=FIXED_BYTES),
         free_bytes,
     )
     if to_restore is None and to_undo is None:
@@ -64,7 +61,7 @@ def require_restore_space(directory: Path, db_size_bytes: int, *, unpacked_bytes
     `unpacked_bytes` is the part of the snapshot that is already on the disk.
     """
     with tempfile.TemporaryFile(dir=directory) as probe:
-        need = _need_to_restore(db_size_bytes, can_free_blocks=free_blocks(probe, 1 << 20))
+        need = estimate_restore_bytes(db_size_bytes, can_free_blocks=free_blocks(probe, 1 << 20))
     usage = shutil.disk_usage(directory)
     if shortage := find_shortage(replace(need, written_bytes=need.written_bytes - unpacked_bytes), usage.free):
         volume_gib = math.ceil(usage.total / _DATA_SHARE / (1 << 30)) + _compute_growth_gib(shortage.missing_bytes)
@@ -85,15 +82,6 @@ def free_blocks(file: IO[bytes], length: int) -> bool:
     if (fallocate := getattr(ctypes.CDLL(None), "fallocate", None)) is None:  # Only Linux has this call.
         return False
     return bool(fallocate(file.fileno(), _PUNCH_HOLE, ctypes.c_int64(0), ctypes.c_int64(length)) == 0)
-
-
-def _need_to_restore(db_size_bytes: int, *, can_free_blocks: bool = True) -> SpaceNeed:
-    overlap = min(db_size_bytes, _MAX_OVERLAP_BYTES) if can_free_blocks else db_size_bytes
-    return SpaceNeed(
-        purpose=f"restore a database of {db_size_bytes >> 20} MiB",
-        written_bytes=db_size_bytes + overlap,
-        reserve_bytes=_FIXED_BYTES,
-    )
 
 
 def _compute_growth_gib(missing_bytes: int) -> int:

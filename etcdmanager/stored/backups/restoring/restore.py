@@ -32,7 +32,7 @@ from agents.host.child import ProcessResult, run_child
 from agents.host.os_errors import translate_os_errors
 from agents.values._counts import count_of
 from agents.values.versions import Version
-from etcdmanager.etcd._disk_space import SpaceNeed, require_space
+from etcdmanager.etcd._internal.disk_space import SpaceNeed, require_space
 from etcdmanager.etcd.snapshot import TRAILER_BYTES
 from etcdmanager.peering.messages import BinariesReport, OperationProgress, PreparedRestore
 from etcdmanager.stored.backups.formats.bolt import DatabaseSummary, read_summary
@@ -48,13 +48,8 @@ from etcdmanager.stored.backups.restoring.restore_tool import (
 from etcdmanager.stored.backups.stalls import timeout_on_stall, watch_process_activity
 from etcdmanager.stored.backups.storage.details import read_data_version
 from etcdmanager.stored.backups.storage.store import BackupStore
-from etcdmanager.stored.backups.verifying.survey import (
-    _has_kubernetes_objects,
-    disable_auth,
-    has_controller_leases,
-    read_settings,
-    read_survey,
-)
+from etcdmanager.stored.backups.verifying._internal.key_search import has_kubernetes_objects
+from etcdmanager.stored.backups.verifying.survey import disable_auth, has_controller_leases, read_settings, read_survey
 from etcdmanager.stored.backups.verifying.verify import VerifiedBackup, download_and_verify, estimate_db_size
 
 log = logging.getLogger(__name__)
@@ -151,7 +146,7 @@ async def prepare_restore(
             hashed, has_controllers, is_kubernetes = await asyncio.gather(
                 _check_and_hash_database(tool, database, report_progress),
                 asyncio.to_thread(has_controller_leases, database),
-                asyncio.to_thread(_has_kubernetes_objects, database),
+                asyncio.to_thread(has_kubernetes_objects, database),
             )
             restored = await asyncio.to_thread(_finalize_data_dir, order, work, verified, tool)
     except TimeoutError as error:

@@ -31,7 +31,7 @@ from etcdmanager.stored.backups.formats.restorable import (
     find_version_refusal,
     parse_data_version,
 )
-from etcdmanager.stored.backups.restoring._origin import (
+from etcdmanager.stored.backups.restoring._internal.origin import (
     has_hostname_in_cluster,
     has_member_id_from_cluster_token,
     is_cluster_id_derived_from,

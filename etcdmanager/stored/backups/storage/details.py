@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
-from enum import StrEnum
 
 from agents.errors import AccessError, AgentError, NotFoundError, RefusedError, SpecError, VerificationError
 from etcdmanager.stored.backups.formats.encryption import NOT_ENCRYPTED
@@ -16,6 +15,7 @@ from etcdmanager.stored.backups.formats.restorable import (
     parse_data_version,
     try_parse_data_version,
 )
+from etcdmanager.stored.backups.storage._internal.condition import Condition
 from etcdmanager.stored.backups.storage.store import MANIFEST_READ_CONCURRENCY, BackupStore, ListedBackup
 
 
@@ -52,42 +52,28 @@ class BackupDetails:
         return self.is_complete and not self._corruption and self.data_error is None and self.refusal is None
 
     @property
+    def _condition(self) -> Condition:
+        problems = {
+            Condition.NO_DATA: not self.listed.size_bytes,
+            Condition.NOT_ENCRYPTED: self.data_error is not None and self.data_error.code == NOT_ENCRYPTED,
+            Condition.UNREADABLE: self.data_error is not None,
+            Condition.UNREADABLE_MANIFEST: self.error is not None,
+            Condition.WRONG_SIZE: not self.is_complete,
+            Condition.CORRUPT: bool(self._corruption),
+            Condition.NOT_RESTORABLE: self.refusal is not None,
+            Condition.UNVERIFIED: self.manifest is None or not self.manifest.is_verified,
+        }
+        return next((state for state, applies in problems.items() if applies), Condition.VERIFIED)
+
+    @property
     def state(self) -> str:
         """The backup's condition for display, with notes on deep verification and encryption."""
-        state = _classify(self)
+        state = self._condition
         manifest = self.manifest
-        if manifest is None or state in {_State.NO_DATA, _State.NOT_ENCRYPTED, _State.UNREADABLE_MANIFEST}:
+        if manifest is None or state in {Condition.NO_DATA, Condition.NOT_ENCRYPTED, Condition.UNREADABLE_MANIFEST}:
             return state.value
-        is_deep = state is _State.VERIFIED and any(check.kind == "deep" for check in manifest.checks)
+        is_deep = state is Condition.VERIFIED and any(check.kind == "deep" for check in manifest.checks)
         return state.value + (" (deep)" if is_deep else "") + (", encrypted" if manifest.encryption_key else "")
-
-
-class _State(StrEnum):
-    """A backup's condition. Scripts compare these values, so they never change. Capitals mark a problem."""
-
-    VERIFIED = "verified"
-    UNVERIFIED = "unverified"
-    NO_DATA = "NO DATA"
-    NOT_ENCRYPTED = "NOT ENCRYPTED"
-    UNREADABLE = "UNREADABLE"
-    UNREADABLE_MANIFEST = "UNREADABLE MANIFEST"
-    WRONG_SIZE = "WRONG SIZE"
-    CORRUPT = "CORRUPT"
-    NOT_RESTORABLE = "NOT RESTORABLE"
-
-
-def _classify(backup: BackupDetails) -> _State:
-    problems = {
-        _State.NO_DATA: not backup.listed.size_bytes,
-        _State.NOT_ENCRYPTED: backup.data_error is not None and backup.data_error.code == NOT_ENCRYPTED,
-        _State.UNREADABLE: backup.data_error is not None,
-        _State.UNREADABLE_MANIFEST: backup.error is not None,
-        _State.WRONG_SIZE: not backup.is_complete,
-        _State.CORRUPT: bool(backup._corruption),  # noqa: SLF001
-        _State.NOT_RESTORABLE: backup.refusal is not None,
-        _State.UNVERIFIED: backup.manifest is None or not backup.manifest.is_verified,
-    }
-    return next((state for state, applies in problems.items() if applies), _State.VERIFIED)
 
 
 def read_backup_details(

@@ -54,17 +54,6 @@ def is_verified_and_intact(backup: ListedBackup, manifest: BackupManifest) -> bo
     return manifest.is_verified and 0 < backup.size_bytes == manifest.gz_size_bytes
 
 
-def _describe_damage(backup: ListedBackup, manifest: BackupManifest | None) -> str:
-    """Return the damage that a backup's listing and manifest show, or "" if they show none."""
-    if not backup.size_bytes:
-        return "its snapshot is missing or empty"
-    if manifest is None:
-        return ""
-    if manifest.gz_size_bytes != backup.size_bytes:
-        return f"its snapshot has {backup.size_bytes} bytes, but its manifest records {manifest.gz_size_bytes}"
-    return manifest._corruption  # noqa: SLF001
-
-
 def correct_timestamp(told: datetime, *, stored: datetime) -> datetime:
     """Return a machine's timestamp, or the store's timestamp if the machine's is far ahead of it.
 

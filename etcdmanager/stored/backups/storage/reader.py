@@ -21,7 +21,14 @@ from agents.errors import (
     VerificationError,
 )
 from agents.stores.protocol import Store, StoreEntry, require_readable
-from agents.values.backup_layout import CONTROL, LOCK_KEY, MANIFEST, META, SNAPSHOT, STATUS_KEY
+from agents.values.backup_layout import (
+    CONTROL,
+    LOCK_KEY,
+    MANIFEST,
+    META,
+    SNAPSHOT,
+    STATUS_KEY,
+)
 from etcdmanager.stored.backups.formats.encryption import NOT_ENCRYPTED, decrypt_stream, require_encrypted
 from etcdmanager.stored.backups.formats.encryption_keys import KeySource, no_keys
 from etcdmanager.stored.backups.formats.key_sources import is_encryption_required, require_key_source
@@ -32,10 +39,9 @@ from etcdmanager.stored.backups.formats.manifest import (
     render_manifest,
 )
 from etcdmanager.stored.backups.formats.meta import BackupMeta, parse_meta
-from etcdmanager.stored.backups.storage._corruption import CorruptBackupError, CorruptionLog
+from etcdmanager.stored.backups.storage._internal.corruption import CorruptBackupError, CorruptionLog
 from etcdmanager.stored.backups.storage.listing import (
     ListedBackup,
-    _describe_damage,
     build_listed_backup,
     correct_timestamp,
     group_by_directory,
@@ -479,3 +485,14 @@ def _select_last_write(*, lock: datetime | None, status: datetime | None) -> dat
     if lock is None or status is None:
         return lock or status
     return lock if status < lock <= status + _MAX_STATUS_AGE else status
+
+
+def _describe_damage(backup: ListedBackup, manifest: BackupManifest | None) -> str:
+    """Return the damage that a backup's listing and manifest show, or "" if they show none."""
+    if not backup.size_bytes:
+        return "its snapshot is missing or empty"
+    if manifest is None:
+        return ""
+    if manifest.gz_size_bytes != backup.size_bytes:
+        return f"its snapshot has {backup.size_bytes} bytes, but its manifest records {manifest.gz_size_bytes}"
+    return manifest._corruption  # noqa: SLF001

@@ -31,7 +31,7 @@ from etcdmanager.stored.backups.formats.manifest import BackupManifest, Manifest
 from etcdmanager.stored.backups.formats.meta import BackupMeta
 from etcdmanager.stored.backups.progress import ProgressCallback, throttle_progress
 from etcdmanager.stored.backups.storage.store import BackupStore, verify_stored_snapshot
-from etcdmanager.stored.backups.taking._snapshot_upload import SnapshotSource, UploadedSnapshot, upload_snapshot
+from etcdmanager.stored.backups.taking._upload.stream import SnapshotSource, UploadedSnapshot, upload_snapshot
 from etcdmanager.stored.backups.verifying.page_check import PageCheck, open_page_check
 from etcdmanager.stored.control.backup_name import BackupName
 

@@ -22,6 +22,7 @@ from typing import IO
 from etcdmanager.stored.backups.contents.kubernetes_value import describe_value
 from etcdmanager.stored.backups.formats.bolt import REVISION, BoltReader, open_bolt, read_metadata
 from etcdmanager.stored.backups.formats.bolt_leaves import read_key_field
+from etcdmanager.stored.backups.verifying._internal.key_search import contains_key
 
 #: The default of kube-apiserver's --etcd-prefix.
 _REGISTRY = "/registry"
@@ -106,23 +107,7 @@ def has_controller_leases(database: Path) -> bool:
 
     Searching the bytes is much faster than reading the keys. A false match only makes a restore wait longer.
     """
-    return _contains(database, b"/leases/kube-system/kube-controller-manager")
-
-
-def _has_kubernetes_objects(database: Path) -> bool:
-    """Return True if a database seems to have a Kubernetes cluster under the default key prefix."""
-    return _contains(database, b"/registry/namespaces/kube-system")
-
-
-def _contains(database: Path, key: bytes) -> bool:
-    step = 8 << 20
-    with database.open("rb") as file, mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as data:
-        # A search holds the interpreter lock, so each one is kept short.
-        for at in range(0, len(data), step):
-            if data.find(key, at, at + step + len(key)) >= 0:
-                return True
-            data.madvise(mmap.MADV_DONTNEED)
-    return False
+    return contains_key(database, b"/leases/kube-system/kube-controller-manager")
 
 
 def disable_auth(file: IO[bytes], *, size_bytes: int) -> None:

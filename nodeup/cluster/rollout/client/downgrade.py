@@ -12,7 +12,7 @@ from agents.errors import AgentError
 from agents.kube.api import KubeApi
 from agents.values.names import format_names
 from nodeup.cluster.etcd_manager_cli import run_for_operator
-from nodeup.cluster.rollout.client._previews import request_rehearsal
+from nodeup.cluster.rollout.client._survey.previews import request_rehearsal
 from nodeup.cluster.rollout.client.plan import changes_control_plane, find_refusal
 from nodeup.cluster.rollout.client.plan_model import RolloutPlan
 from nodeup.cluster.rollout.client.survey import Survey

@@ -11,7 +11,7 @@ from typing import cast
 
 from agents.clock import Clock
 from agents.errors import AccessError, AgentError, NotFoundError, TransientError, none_on_error
-from agents.kube._watch import Watch, WatchClosedError
+from agents.kube._watch.loop import Watch, WatchClosedError
 from agents.kube.api import Document, KubeApi, WatchExpiredError
 from agents.kube.node_annotations import ROLLOUT_NAMESPACE, ROLLOUT_SECRET
 from agents.values.names import format_names

@@ -14,8 +14,8 @@ from agents.clock import Clock
 from agents.kube.api import KubeApi
 from agents.values.names import format_names
 from agents.waiting import delays_within, poll
-from nodeup.cluster.rollout.client._documents import read_object
-from nodeup.cluster.rollout.client._metal_addons import CHANNEL, compare_addons
+from nodeup.cluster.rollout.client._metal.addons import CHANNEL, compare_addons
+from nodeup.cluster.rollout.client._state_store.documents import read_object
 from nodeup.spec.section import Section
 
 log = logging.getLogger(__name__)

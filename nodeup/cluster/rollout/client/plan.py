@@ -11,20 +11,14 @@ from textwrap import shorten
 from agents.errors import RefusedError
 from agents.kube.api import Document
 from nodeup.cluster.grouping import group_by
-from nodeup.cluster.rollout.client._checks import run_checks
-from nodeup.cluster.rollout.client._keys import (
+from nodeup.cluster.rollout.client._checks.keys import (
     drops_token_key,
     find_key_violations,
     find_token_violations,
     find_unfinished_key_changes,
 )
-from nodeup.cluster.rollout.client._machines import (
-    find_machine_differences,
-    record_machine_settings,
-)
-from nodeup.cluster.rollout.client._node_metadata import plan_node_metadata
-from nodeup.cluster.rollout.client._scheduling import NodeMarks
-from nodeup.cluster.rollout.client._versions import (
+from nodeup.cluster.rollout.client._checks.verdict import run_checks
+from nodeup.cluster.rollout.client._checks.versions import (
     find_downgrade_violations,
     find_etcd_violations,
     find_held_back_groups,
@@ -33,12 +27,18 @@ from nodeup.cluster.rollout.client._versions import (
     has_old_agents,
     record_minor_change,
 )
+from nodeup.cluster.rollout.client._nodes.machines import (
+    find_machine_differences,
+    record_machine_settings,
+)
+from nodeup.cluster.rollout.client._nodes.node_metadata import plan_node_metadata
+from nodeup.cluster.rollout.client._nodes.scheduling import NodeMarks
 from nodeup.cluster.rollout.client.groups import StoredGroup, may_drain
 from nodeup.cluster.rollout.client.plan_model import CohortPreview, GroupPlan, RolloutPlan
 from nodeup.cluster.rollout.client.selection import NOT_READY_FIX, SkippedNodes
 from nodeup.cluster.rollout.coordinator.admission import MAX_ACTIVE_NODES, count_budget
 from nodeup.cluster.rollout.coordinator.progress import order_groups
-from nodeup.cluster.rollout.objects._fresh_machine import FreshFinding
+from nodeup.cluster.rollout.objects._internal.fresh_machine import FreshFinding
 from nodeup.cluster.rollout.objects.nodes import ClusterNode
 from nodeup.cluster.rollout.objects.record import Rollout
 from nodeup.spec.boot import Role

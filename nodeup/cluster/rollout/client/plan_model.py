@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
-from nodeup.cluster.rollout.client._budgets import BudgetProblem
-from nodeup.cluster.rollout.client._machines import MachineDifference
+from nodeup.cluster.rollout.client._nodes.budgets import BudgetProblem
+from nodeup.cluster.rollout.client._nodes.machines import MachineDifference
 from nodeup.cluster.rollout.client.selection import SkippedNodes
-from nodeup.cluster.rollout.objects._fresh_machine import FreshFinding
+from nodeup.cluster.rollout.objects._internal.fresh_machine import FreshFinding
 from nodeup.cluster.rollout.objects.record import GroupTarget, Rollout
 from nodeup.cluster.rollout.objects.task import DataFindings, Preview
 from nodeup.cluster.rollout.unsafe import UNSAFE_PREFIX

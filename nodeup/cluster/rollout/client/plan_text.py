@@ -8,8 +8,8 @@ from agents.cli.tables import format_table
 from agents.values.durations import format_age
 from agents.values.names import format_names
 from nodeup.cluster.grouping import group_by
-from nodeup.cluster.rollout.client._checks import run_checks
-from nodeup.cluster.rollout.client._node_metadata import describe_node_metadata
+from nodeup.cluster.rollout.client._checks.verdict import run_checks
+from nodeup.cluster.rollout.client._nodes.node_metadata import describe_node_metadata
 from nodeup.cluster.rollout.client.plan import changes_control_plane
 from nodeup.cluster.rollout.client.plan_model import CohortPreview, GroupPlan, RolloutPlan
 from nodeup.cluster.rollout.client.status import describe_failure

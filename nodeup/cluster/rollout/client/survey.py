@@ -9,18 +9,18 @@ from datetime import timedelta
 
 from agents.clock import Clock
 from agents.kube.api import Document, KubeApi
-from nodeup.cluster.rollout.client._budgets import Drains, find_budget_problems, find_owned_workloads
-from nodeup.cluster.rollout.client._documents import read_object
-from nodeup.cluster.rollout.client._fresh_machines import Launch, build_fresh_checks, combine_findings
-from nodeup.cluster.rollout.client._kops_warnings import find_kops_warnings
-from nodeup.cluster.rollout.client._leftovers import find_ignored_settings, find_leftovers
-from nodeup.cluster.rollout.client._membership import find_missing_groups, write_group_labels
-from nodeup.cluster.rollout.client._misplaced_pods import is_misplaced, list_decisive_labels
-from nodeup.cluster.rollout.client._node_metadata import apply_node_metadata
-from nodeup.cluster.rollout.client._previews import collect_previews
-from nodeup.cluster.rollout.client._scheduling import NodeMarks, parse_node_marks
-from nodeup.cluster.rollout.client._spec_edits import find_edited_fields, is_cluster_edited
+from nodeup.cluster.rollout.client._new_machines.check import Launch, build_fresh_checks, combine_findings
+from nodeup.cluster.rollout.client._nodes.budgets import Drains, find_budget_problems, find_owned_workloads
+from nodeup.cluster.rollout.client._nodes.node_metadata import apply_node_metadata
+from nodeup.cluster.rollout.client._nodes.scheduling import NodeMarks, parse_node_marks
 from nodeup.cluster.rollout.client._state_store import read_groups
+from nodeup.cluster.rollout.client._state_store.documents import read_object
+from nodeup.cluster.rollout.client._state_store.spec_edits import find_edited_fields, is_cluster_edited
+from nodeup.cluster.rollout.client._survey.kops_warnings import find_kops_warnings
+from nodeup.cluster.rollout.client._survey.leftovers import find_ignored_settings, find_leftovers
+from nodeup.cluster.rollout.client._survey.membership import find_missing_groups, write_group_labels
+from nodeup.cluster.rollout.client._survey.misplaced_pods import is_misplaced, list_decisive_labels
+from nodeup.cluster.rollout.client._survey.previews import collect_previews
 from nodeup.cluster.rollout.client.groups import StoredGroup, has_autoscaler, is_managed_by_karpenter
 from nodeup.cluster.rollout.client.plan import build_plan
 from nodeup.cluster.rollout.client.plan_model import CohortPreview, RolloutPlan

@@ -16,7 +16,7 @@ These rules hold for every record that a coordinator writes:
 A downgrade changes the first two rules. Workers come first, then API servers once no worker has a newer kubelet, then
 control planes. A rehearsal precedes each node with an API server, and follows the last one.
 
-The health gate (`_gate.py`) applies in addition.
+The health gate (`_gate/check.py`) applies in addition.
 """
 
 from __future__ import annotations
@@ -28,9 +28,9 @@ from itertools import islice
 
 from agents.values.names import format_names
 from agents.values.versions import Version
-from nodeup.cluster.rollout.coordinator._cluster import list_disrupted, was_changed
-from nodeup.cluster.rollout.coordinator._gate import list_retries
-from nodeup.cluster.rollout.coordinator._node_index import GroupNodes, NodeIndex
+from nodeup.cluster.rollout.coordinator._caches.node_index import GroupNodes, NodeIndex
+from nodeup.cluster.rollout.coordinator._gate.check import list_retries
+from nodeup.cluster.rollout.coordinator._gate.cluster import list_disrupted, was_changed
 from nodeup.cluster.rollout.objects.nodes import LOST_AFTER, ClusterNode
 from nodeup.cluster.rollout.objects.record import Downgrade, GroupTarget, Rollout
 from nodeup.spec.boot import Role

@@ -6,13 +6,17 @@ from collections.abc import Iterable
 from dataclasses import dataclass, replace
 
 from agents.kube.api import KubeApi
-from nodeup.cluster.rollout.coordinator._cluster import Cluster
-from nodeup.cluster.rollout.coordinator._gate import find_new_problems, list_doubtful_workloads, list_suspect_nodes
-from nodeup.cluster.rollout.coordinator._gate_monitor import read_replicas
-from nodeup.cluster.rollout.coordinator._node_index import NodeIndex
-from nodeup.cluster.rollout.coordinator._pod_index import parse_pod
-from nodeup.cluster.rollout.coordinator._watch_cache import get_key
-from nodeup.cluster.rollout.coordinator._workloads import check_workloads
+from nodeup.cluster.rollout.coordinator._caches.node_index import NodeIndex
+from nodeup.cluster.rollout.coordinator._caches.pod_index import parse_pod
+from nodeup.cluster.rollout.coordinator._caches.watch_cache import get_key
+from nodeup.cluster.rollout.coordinator._gate.check import (
+    find_new_problems,
+    list_doubtful_workloads,
+    list_suspect_nodes,
+)
+from nodeup.cluster.rollout.coordinator._gate.cluster import Cluster
+from nodeup.cluster.rollout.coordinator._gate.workloads import check_workloads
+from nodeup.cluster.rollout.coordinator._internal.gate_monitor import read_replicas
 from nodeup.cluster.rollout.objects.nodes import ClusterNode
 from nodeup.cluster.rollout.objects.record import Rollout
 

@@ -9,8 +9,8 @@ from dataclasses import replace
 from agents.clock import Clock
 from agents.errors import AgentError, NotFoundError
 from agents.kube.api import Document, KubeApi
-from nodeup.cluster.rollout.coordinator import _balancers
-from nodeup.cluster.rollout.coordinator._traffic import format_register_command
+from nodeup.cluster.rollout.coordinator._balancers import registration
+from nodeup.cluster.rollout.coordinator._balancers.traffic import format_register_command
 from nodeup.cluster.rollout.coordinator.transitions import abort
 from nodeup.cluster.rollout.objects.delivery import withdraw_task
 from nodeup.cluster.rollout.objects.marks import build_drain_patch, build_release_patch
@@ -84,7 +84,7 @@ def _register_targets(node: ActiveNode) -> Iterator[str]:
     """Put a node back into its target groups with the operator's credentials, and yield what is left to do."""
     for target in node.targets or ():
         try:
-            client = _balancers.connect(_balancers.get_region(target))
+            client = registration.connect(registration.get_region(target))
             client.register(target.group, target.instance, target.port, target.quic_server_id)
         except AgentError as error:
             yield f"{node.name} may be missing from a load balancer ({error}); run: {format_register_command(target)}"

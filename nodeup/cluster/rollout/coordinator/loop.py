@@ -15,17 +15,17 @@ from functools import partial
 
 from agents.clock import Clock, SystemClock
 from agents.errors import AgentError, ConflictError, none_on_error
-from agents.kube._watch import Watch
+from agents.kube._watch.loop import Watch
 from agents.kube.access import KubeAccess
 from agents.kube.api import KubeApi
 from agents.kube.node_annotations import ROLLOUT_SECRET
 from agents.pki.sealing import SealingKey
-from nodeup.cluster.rollout.coordinator._node_feed import NodeFeed
-from nodeup.cluster.rollout.coordinator._node_index import NodeIndex
-from nodeup.cluster.rollout.coordinator._pod_cache import PodCache
-from nodeup.cluster.rollout.coordinator._reconciler import Reconciler
-from nodeup.cluster.rollout.coordinator._restores import pause_after_restore, was_restored
-from nodeup.cluster.rollout.coordinator._watch_cache import RETRY_INTERVAL, WATCH_TIMEOUT
+from nodeup.cluster.rollout.coordinator._caches.node_index import NodeIndex
+from nodeup.cluster.rollout.coordinator._caches.pod_cache import PodCache
+from nodeup.cluster.rollout.coordinator._caches.watch_cache import RETRY_INTERVAL, WATCH_TIMEOUT
+from nodeup.cluster.rollout.coordinator._reconcile.node_feed import NodeFeed
+from nodeup.cluster.rollout.coordinator._reconcile.reconciler import Reconciler
+from nodeup.cluster.rollout.coordinator._reconcile.restores import pause_after_restore, was_restored
 from nodeup.cluster.rollout.coordinator.leadership import Leadership
 from nodeup.cluster.rollout.objects.record import NodeStep
 from nodeup.cluster.rollout.objects.secrets import SECRETS_PATH

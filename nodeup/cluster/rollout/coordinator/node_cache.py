@@ -7,7 +7,12 @@ from functools import partial
 
 from agents.errors import NotFoundError, none_on_error
 from agents.kube.api import Document, KubeApi
-from nodeup.cluster.rollout.coordinator._watch_cache import RETRY_INTERVAL, WATCH_TIMEOUT, WatchCache, list_summaries
+from nodeup.cluster.rollout.coordinator._caches.watch_cache import (
+    RETRY_INTERVAL,
+    WATCH_TIMEOUT,
+    WatchCache,
+    list_summaries,
+)
 from nodeup.cluster.rollout.objects.nodes import HOSTS_PATH, ClusterNode, parse_host_groups, parse_node
 
 __all__ = ["RETRY_INTERVAL", "WATCH_TIMEOUT", "NodeCache", "list_nodes"]

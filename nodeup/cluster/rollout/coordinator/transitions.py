@@ -9,7 +9,8 @@ from dataclasses import replace
 from datetime import datetime, timedelta
 
 from agents.errors import RefusedError
-from nodeup.cluster.rollout.objects.record import _BALANCER_FAILURE, Rollout, RolloutPhase
+from nodeup.cluster.rollout.objects._internal.balancer_target import BALANCER_FAILURE
+from nodeup.cluster.rollout.objects.record import Rollout, RolloutPhase
 
 #: Long after an abort, an operator may have changed the target groups on purpose.
 _TARGETS_KEPT_FOR = timedelta(days=1)
@@ -35,7 +36,7 @@ def resume(rollout: Rollout, now: datetime) -> Rollout:  # noqa: ARG001
 def force_resume(rollout: Rollout, now: datetime) -> Rollout:
     """Resume, and make the health gate excuse the problems that the cluster has now."""
     resumed = replace(resume(rollout, now), unreturned=())
-    if rollout.failure and rollout.failure.message.startswith(_BALANCER_FAILURE):
+    if rollout.failure and rollout.failure.message.startswith(BALANCER_FAILURE):
         resumed = replace(resumed, balancer_region="")
     return replace(
         resumed, health=replace(resumed.health, accepts_problems=True), failed_repairs=rollout.failed_repairs

@@ -21,7 +21,7 @@ from agents.errors import AgentError, NotFoundError, RefusedError, SpecError
 from agents.host.protocol import Host
 from nodeup.assets.cache import detect_architecture
 from nodeup.assets.transport import DownloadTransport
-from nodeup.cluster.rollout.node._agents_download import (
+from nodeup.cluster.rollout.node._internal.agents_download import (
     check_executable,
     compute_file_digest,
     fetch_executable,

@@ -28,8 +28,8 @@ from nodeup.bootstrap.state import compute_config_hash, read_certificates
 from nodeup.cluster.rollout.keys._signer import date_token_signer
 from nodeup.cluster.rollout.keys.conflicts import find_own_conflict
 from nodeup.cluster.rollout.keys.fingerprints import SERVICE_ACCOUNT, describe_keys
-from nodeup.cluster.rollout.node._journal import read_journal
-from nodeup.cluster.rollout.node._trial_steps import TrialPhase
+from nodeup.cluster.rollout.node._journal.file import read_journal
+from nodeup.cluster.rollout.node._journal.steps import TrialPhase
 from nodeup.cluster.rollout.objects.configuration import compute_revision
 from nodeup.load import restrict_to_role
 from nodeup.resources.certificate import BootstrapCertificates

@@ -35,16 +35,16 @@ from agents.redaction import is_credential_name
 from nodeup.approval import keep_approved_authorities, load_running_spec, pin_saved_config, read_origin
 from nodeup.bootstrap.approved import TRIAL_FILE
 from nodeup.bootstrap.messages import NodeConfig
-from nodeup.cluster.rollout.node._etcd_gate import find_etcd_obstacle
-from nodeup.cluster.rollout.node._health import measure_baseline
-from nodeup.cluster.rollout.node._heartbeat import report_while_running
-from nodeup.cluster.rollout.node._journal import read_journal
-from nodeup.cluster.rollout.node._machine import LocalMachine, take_over_machine
-from nodeup.cluster.rollout.node._messages import list_secrets
-from nodeup.cluster.rollout.node._own_node import OwnNode, read_node_name
-from nodeup.cluster.rollout.node._preview_change import read_kubelet_root
-from nodeup.cluster.rollout.node._trial import ETCD_POLL_INTERVAL, Trial, describe_exception
-from nodeup.cluster.rollout.node._trial_steps import Journal, Outcome, TrialPhase
+from nodeup.cluster.rollout.node._health.etcd import find_etcd_obstacle
+from nodeup.cluster.rollout.node._health.gate import measure_baseline
+from nodeup.cluster.rollout.node._impact.change import read_kubelet_root
+from nodeup.cluster.rollout.node._internal.heartbeat import report_while_running
+from nodeup.cluster.rollout.node._internal.messages import list_secrets
+from nodeup.cluster.rollout.node._internal.own_node import OwnNode, read_node_name
+from nodeup.cluster.rollout.node._journal.file import read_journal
+from nodeup.cluster.rollout.node._journal.steps import Journal, Outcome, TrialPhase
+from nodeup.cluster.rollout.node._trial.machine import LocalMachine, take_over_machine
+from nodeup.cluster.rollout.node._trial.run import ETCD_POLL_INTERVAL, Trial, describe_exception
 from nodeup.cluster.rollout.node.applied import (
     ensure_sealing_key,
     read_applied_configuration,
@@ -196,7 +196,7 @@ class _Executor:
             pin_saved_config(self.host, source, config)
         if task.kind is TaskKind.REHEARSE:
             return self._rehearse(task, config)
-        from nodeup.cluster.rollout.node._preview import preview_task
+        from nodeup.cluster.rollout.node._preview.run import preview_task
 
         if task.kind is TaskKind.PREVIEW:
             return preview_task(self.options, task, config, download=False)

@@ -10,6 +10,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from agents.kube.node_annotations import get_annotation
+from nodeup.cluster.rollout.objects._internal.termination import EXCLUDED_LABEL, has_handler_label, is_unschedulable
 from nodeup.cluster.rollout.objects.record import NodeMetadata
 from nodeup.spec.kubelet_parsing import split_taint
 
@@ -18,17 +19,13 @@ _MARKS_ANNOTATION = "node-agents.kops.k8s.io/marks"
 _CORDON = "cordon"
 #: The API server derives this name from our client's User-Agent.
 _FIELD_MANAGER = "node-agents"
-_EXCLUDED_LABEL = "node.kubernetes.io/exclude-from-external-load-balancers"
 #: The metadata of a drained node, with its field. The label takes the node out of the load balancers of Services. The
 #: annotations keep the cluster autoscaler and Karpenter from deleting the node just because it is empty.
 _DRAIN_MARKS = (
-    ("labels", _EXCLUDED_LABEL),
+    ("labels", EXCLUDED_LABEL),
     ("annotations", "cluster-autoscaler.kubernetes.io/scale-down-disabled"),
     ("annotations", "karpenter.sh/do-not-disrupt"),
 )
-#: The handler's value of `_EXCLUDED_LABEL`, and the prefix of its taints (its pkg/node/node.go). With kops' defaults,
-#: it sets the label and a cordon, but no taint.
-_TERMINATION_HANDLER = "aws-node-termination-handler"
 
 
 def is_cordoned_by_rollout(node: Mapping[str, Any]) -> bool:
@@ -36,7 +33,7 @@ def is_cordoned_by_rollout(node: Mapping[str, Any]) -> bool:
     # `kubectl uncordon` leaves the mark behind, so a later `kubectl cordon` is recognized by the field's manager.
     entries = node["metadata"].get("managedFields") or ()
     managers = {item["manager"] for item in entries if "f:unschedulable" in item.get("fieldsV1", {}).get("f:spec", {})}
-    return _is_cordoned(node) and _CORDON in _read_marks(node) and managers <= {_FIELD_MANAGER}
+    return is_unschedulable(node) and _CORDON in _read_marks(node) and managers <= {_FIELD_MANAGER}
 
 
 def build_drain_patch(node: Mapping[str, Any]) -> dict[str, Any]:
@@ -57,9 +54,9 @@ def build_release_patch(node: Mapping[str, Any], *, cordon: bool | None, metadat
     """
     patch = _start_patch(node)
     marks = _read_marks(node)
-    if _has_handler_label(node):
+    if has_handler_label(node):
         # The handler has taken the node out of service too, and its machine may be gone in a moment.
-        marks.discard(_EXCLUDED_LABEL)
+        marks.discard(EXCLUDED_LABEL)
         cordon = cordon or None
     for field, name in _DRAIN_MARKS:
         if name in marks:
@@ -69,17 +66,6 @@ def build_release_patch(node: Mapping[str, Any], *, cordon: bool | None, metadat
     if metadata.taints or metadata.removed_taints:
         patch["spec"]["taints"] = _merge_taints((node.get("spec") or {}).get("taints") or [], metadata)
     return _finish_patch(node, patch, marks, cordon=cordon)
-
-
-def _has_termination_notice(node: Mapping[str, Any]) -> bool:
-    """Return True if aws-node-termination-handler has taken a Node out of service."""
-    taints = (node.get("spec") or {}).get("taints") or ()
-    return _has_handler_label(node) or any(taint["key"].startswith(f"{_TERMINATION_HANDLER}/") for taint in taints)
-
-
-def _has_handler_label(node: Mapping[str, Any]) -> bool:
-    """Return True if the handler's label is in effect. `kubectl uncordon` leaves it behind."""
-    return _is_cordoned(node) and (node["metadata"].get("labels") or {}).get(_EXCLUDED_LABEL) == _TERMINATION_HANDLER
 
 
 def _start_patch(node: Mapping[str, Any]) -> dict[str, Any]:
@@ -95,7 +81,7 @@ def _finish_patch(
         patch["spec"]["unschedulable"] = cordon or None
         if not cordon:
             marks = marks - {_CORDON}
-        elif not _is_cordoned(node):
+        elif not is_unschedulable(node):
             marks = marks | {_CORDON}
     patch["metadata"]["annotations"][_MARKS_ANNOTATION] = ",".join(sorted(marks)) or None
     return patch
@@ -109,7 +95,3 @@ def _merge_taints(current: list[dict[str, str]], metadata: NodeMetadata) -> list
 
 def _read_marks(node: Mapping[str, Any]) -> set[str]:
     return set(filter(None, get_annotation(node, _MARKS_ANNOTATION).split(",")))
-
-
-def _is_cordoned(node: Mapping[str, Any]) -> bool:
-    return bool((node.get("spec") or {}).get("unschedulable"))

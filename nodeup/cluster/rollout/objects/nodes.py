@@ -19,7 +19,8 @@ from agents.kube.node_annotations import (
     parse_task_status,
 )
 from agents.values.versions import Version
-from nodeup.cluster.rollout.objects.marks import _has_termination_notice, is_cordoned_by_rollout
+from nodeup.cluster.rollout.objects._internal.termination import has_termination_notice
+from nodeup.cluster.rollout.objects.marks import is_cordoned_by_rollout
 from nodeup.cluster.rollout.objects.record import GroupTarget, Rollout
 
 #: kops-controller sets this label from the instance's cloud tags. NodeRestriction stops a kubelet from setting it.
@@ -173,7 +174,7 @@ def parse_node(node: Mapping[str, Any], host_groups: Mapping[str, str]) -> Clust
         conditions=tuple(name for name in _ABNORMAL_CONDITIONS if conditions.get(name) == "True"),
         is_cordoned_by_rollout=is_cordoned_by_rollout(node),
         is_scaling_down="deletionTimestamp" in metadata or not _SCALE_DOWN_TAINTS.isdisjoint(taints),
-        has_termination_notice=_has_termination_notice(node),
+        has_termination_notice=has_termination_notice(node),
         volumes_in_use=len(status.get("volumesInUse") or ()),
         is_reboot_pending={"True": True, "False": False}.get(conditions.get(REBOOT_CONDITION, "")),
         handover_reason="" if applied else re.sub(r"[^ -~]", "?", get_annotation(node, _HANDOVER_ANNOTATION)[:200]),

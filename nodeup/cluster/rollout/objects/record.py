@@ -12,6 +12,7 @@ from datetime import datetime, timedelta
 from enum import Enum
 
 from agents.kube.node_annotations import KeyUse
+from nodeup.cluster.rollout.objects._internal.balancer_target import BalancerTarget
 from nodeup.cluster.rollout.objects.task import DEFAULT_HEALTH_TIMEOUT, AgentsRelease
 from nodeup.cluster.rollout.objects.window import Window
 from nodeup.spec.boot import Role
@@ -23,8 +24,6 @@ DEFAULT_DRAIN_TIMEOUT = timedelta(minutes=15)
 DEFAULT_SOAK_TIME = timedelta(seconds=30)
 #: The words that identify a line of `Rollout.left_out` as an ignored setting, which the next plan repeats.
 IGNORED_SETTING = "ignore a setting"
-#: The start of the failure after which `resume --force` continues without the target groups.
-_BALANCER_FAILURE = "cannot take the node out of its load balancers"
 
 
 class RolloutPhase(Enum):
@@ -103,23 +102,6 @@ class MachineSettings:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class _BalancerTarget:
-    """The registration of a node in an AWS target group, before the rollout took the node out."""
-
-    #: The ARN of the target group.
-    group: str
-    instance: str
-    port: int
-    was_healthy: bool
-    #: The number of unhealthy targets in the group.
-    unhealthy_before: int = 0
-    #: True if Auto Scaling would terminate an instance that leaves the group.
-    stays_registered: bool = False
-    #: "" unless the group's protocol is QUIC.
-    quic_server_id: str = field(default="", metadata={"omitempty": True})
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
 class ActiveNode:
     """A node that the rollout is working on."""
 
@@ -145,7 +127,7 @@ class ActiveNode:
     #: True if the node is drained only of its load balancers' connections, because its API server restarts.
     keeps_pods: bool = False
     #: The targets that must be registered again, or None if the node has not started to leave its load balancers.
-    targets: tuple[_BalancerTarget, ...] | None = None
+    targets: tuple[BalancerTarget, ...] | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from datetime import timedelta
 from enum import Enum
 
-from nodeup.cluster.rollout.objects._fresh_machine import FreshCheck, FreshFinding
+from nodeup.cluster.rollout.objects._internal.fresh_machine import FreshCheck, FreshFinding
 
 #: A node that stays unhealthy for this long after a change rolls itself back.
 DEFAULT_HEALTH_TIMEOUT = timedelta(minutes=5)

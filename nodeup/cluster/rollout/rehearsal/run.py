@@ -27,9 +27,9 @@ from nodeup.bootstrap.messages import NodeConfig
 from nodeup.cluster.etcd_manager_cli import INSTALLED_COMMAND, run_on_node
 from nodeup.cluster.rollout.objects.record import format_backup_label
 from nodeup.cluster.rollout.objects.task import DataFindings, Task
-from nodeup.cluster.rollout.rehearsal._binaries import fetch_binary
-from nodeup.cluster.rollout.rehearsal._components import API_SERVER, find_components
-from nodeup.cluster.rollout.rehearsal._files import stage_changed_files
+from nodeup.cluster.rollout.rehearsal._internal.binaries import fetch_binary
+from nodeup.cluster.rollout.rehearsal._internal.components import API_SERVER, find_components
+from nodeup.cluster.rollout.rehearsal._internal.files import stage_changed_files
 from nodeup.paths import STATE_DIRECTORY
 from nodeup.session.load_and_plan import open_session
 from nodeup.session.model import NodeSession

@@ -19,10 +19,10 @@ from agents.errors import SpecError
 from etcdmanager.object_history.apiserver.decoder import open_decoder
 from etcdmanager.object_history.objects.metadata import read_metadata
 from etcdmanager.object_history.undelete.summary import _decode_metadata
-from etcdmanager.operations.recovery.kubernetes import _inventory
+from etcdmanager.operations.recovery.kubernetes._reading import inventory
 from etcdmanager.stored.backups._facts.at_rest import AtRestCipher
 from etcdmanager.stored.backups._facts.kinds import Kind
-from etcdmanager.stored.backups.contents._cbor import CBOR_PREFIX, convert_to_json, encode_like, is_cbor
+from etcdmanager.stored.backups.contents._internal.cbor import CBOR_PREFIX, convert_to_json, encode_like, is_cbor
 from etcdmanager.stored.backups.contents.kubernetes_value import ValueEncoding, describe_value
 from etcdmanager.stored.backups.formats.keyspace import StoredValue
 from tests.etcdmanager.backups.facts.documents import load_object
@@ -56,9 +56,9 @@ def test_type_and_metadata_are_read() -> None:
 
 
 def test_restore_plan_reads_a_node_claim() -> None:
-    def summarize(value: bytes) -> _inventory.Summary:
+    def summarize(value: bytes) -> inventory.Summary:
         stored = store(Kind.NODE_CLAIM.get_key("a"), value)
-        return _inventory.summarize_stored(_inventory.Kind.NODE_CLAIM, [stored], NO_KEYS)["a"]
+        return inventory.summarize_stored(inventory.Kind.NODE_CLAIM, [stored], NO_KEYS)["a"]
 
     assert summarize(NODE_CLAIM) == summarize(convert_to_json(NODE_CLAIM))
     assert summarize(NODE_CLAIM).uid

@@ -6,7 +6,7 @@ import itertools
 
 import pytest
 
-from agents.kube._grace_period import HELD_PREFIX, PROVISIONED_BY
+from agents.kube._internal.grace_period import HELD_PREFIX, PROVISIONED_BY
 from etcdmanager.stored.backups._facts.comparison import compare
 from etcdmanager.stored.backups._facts.kinds import Kind
 from etcdmanager.stored.backups._facts.merge import apply_rules

@@ -25,7 +25,7 @@ import pytest
 from agents.errors import AccessError, AgentError, NotFoundError, SpecError, TransientError
 from agents.exit_codes import ExitCode
 from etcdmanager.config.spec import kops_cluster_from_url
-from etcdmanager.stored.backups.formats._key_service import REFRESH_AFTER, CachedKeys
+from etcdmanager.stored.backups.formats._internal.key_service import REFRESH_AFTER, CachedKeys
 from etcdmanager.stored.backups.formats.encryption import MAGIC, decrypt_stream, encrypt_stream
 from etcdmanager.stored.backups.formats.encryption_keys import BackupKeys, parse_keys
 from etcdmanager.stored.backups.formats.key_sources import create_key_source

@@ -26,7 +26,7 @@ from agents.errors import AgentError, RefusedError, SpecError, VerificationError
 from agents.exit_codes import ExitCode
 from etcdmanager.cli import run_command_line
 from etcdmanager.stored.backups.formats.encryption_keys import no_keys
-from etcdmanager.stored.backups.importing import _lzw as lzw
+from etcdmanager.stored.backups.importing._unpacking import lzw
 from etcdmanager.stored.backups.importing.snapshot_file import open_snapshot
 from etcdmanager.stored.backups.importing.sources import find_source
 from tests.support import data_directories

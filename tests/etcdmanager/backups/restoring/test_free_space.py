@@ -11,7 +11,7 @@ import pytest
 from agents.errors import RefusedError, TransientError
 from etcdmanager.stored.backups.importing import salvage
 from etcdmanager.stored.backups.restoring import disk_space as restore_space
-from etcdmanager.stored.backups.taking._shared_disk import leave_space_for_etcd
+from etcdmanager.stored.backups.taking._upload.shared_disk import leave_space_for_etcd
 from etcdmanager.stored.backups.verifying import verify
 
 

@@ -13,7 +13,7 @@ import pytest
 from agents.errors import SpecError
 from agents.secret import Secret
 from agents.stores.kops_state import ClusterState
-from etcdmanager.object_history.apiserver._encryption import omit_unreachable_kms
+from etcdmanager.object_history.apiserver._internal.encryption import omit_unreachable_kms
 from etcdmanager.object_history.apiserver.decoder import open_decoder
 from etcdmanager.object_history.apiserver.locate import ApiServerSetup
 from etcdmanager.stored.backups.formats.keyspace import StoredValue

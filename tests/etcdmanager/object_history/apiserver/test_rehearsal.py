@@ -14,8 +14,8 @@ from pathlib import Path, PurePosixPath
 import pytest
 
 from etcdmanager.object_history.apiserver.launcher import read_failure_reason
-from etcdmanager.object_history.apiserver.rehearsal._flags import ETCD_URL, build_rehearsal_flags
-from etcdmanager.object_history.apiserver.rehearsal._sandbox import build_root, enter_sandbox
+from etcdmanager.object_history.apiserver.rehearsal._internal.flags import ETCD_URL, build_rehearsal_flags
+from etcdmanager.object_history.apiserver.rehearsal._internal.sandbox import build_root, enter_sandbox
 from etcdmanager.object_history.apiserver.static_pod import ComponentContainer
 
 

@@ -15,10 +15,10 @@ from agents.errors import NotFoundError, SpecError
 from agents.stores.local import LocalStore
 from agents.stores.memory import MemoryStore
 from agents.stores.protocol import Store
-from etcdmanager.object_history.timeline._change_kind import ChangeClassifier
+from etcdmanager.object_history.timeline._internal.change_kind import ChangeClassifier
 from etcdmanager.object_history.timeline.timeline import Bound, GapKind, HistoryGap, Timeline, parse_bound
 from etcdmanager.stored.backups.storage.store import BackupStore
-from etcdmanager.stored.deltas._chain_reader import ChainReader
+from etcdmanager.stored.deltas._periods.chain_reader import ChainReader
 from etcdmanager.stored.deltas.chain import DeltaChainId, RevisionSpan
 from etcdmanager.stored.deltas.segment import Change, DeltaSegment, RevisionTime
 from etcdmanager.stored.deltas.store import DeltaStore

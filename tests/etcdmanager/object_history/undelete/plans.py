@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from etcdmanager.object_history.objects.names import ObjectKey
-from etcdmanager.object_history.undelete._plan import build_plan
+from etcdmanager.object_history.undelete._planning.plan import build_plan
 from etcdmanager.object_history.undelete.model import (
     Candidate,
     LiveObjects,

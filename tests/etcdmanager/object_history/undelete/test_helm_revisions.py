@@ -10,7 +10,7 @@ from dataclasses import replace
 
 import pytest
 
-from etcdmanager.object_history.undelete._helm_revisions import (
+from etcdmanager.object_history.undelete._helm.revisions import (
     ReleaseHistory,
     find_rollback_refusal,
     omit_rolled_back_records,

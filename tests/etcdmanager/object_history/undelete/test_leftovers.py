@@ -8,12 +8,12 @@ from datetime import UTC, datetime
 import pytest
 
 from etcdmanager.object_history.objects.names import ObjectKey, ObjectSelector
-from etcdmanager.object_history.undelete._differences import build_replacement
-from etcdmanager.object_history.undelete._leftovers import keep_late_edits
-from etcdmanager.object_history.undelete._plan import build_plan
-from etcdmanager.object_history.undelete._search import SearchResult
-from etcdmanager.object_history.undelete._terminating import StuckDeletion
-from etcdmanager.object_history.undelete._verdict import find_collateral_removal
+from etcdmanager.object_history.undelete._cluster.leftovers import keep_late_edits
+from etcdmanager.object_history.undelete._cluster.terminating import StuckDeletion
+from etcdmanager.object_history.undelete._internal.verdict import find_collateral_removal
+from etcdmanager.object_history.undelete._planning.differences import build_replacement
+from etcdmanager.object_history.undelete._planning.plan import build_plan
+from etcdmanager.object_history.undelete._search.find import SearchResult
 from etcdmanager.object_history.undelete.model import Candidate, LiveObjects, Plan, Role, SkipReason
 from etcdmanager.object_history.undelete.scope import Scope
 from tests.etcdmanager.object_history.undelete import samples

@@ -15,7 +15,7 @@ import pytest
 from agents.stores.local import LocalStore
 from etcdmanager.cli import run_command_line
 from etcdmanager.object_history.timeline.timeline import Timeline
-from etcdmanager.object_history.undelete._search import HistorySearch
+from etcdmanager.object_history.undelete._search.find import HistorySearch
 from etcdmanager.object_history.undelete.scope import Scope
 from etcdmanager.stored.backups.storage.store import BackupStore
 from etcdmanager.stored.deltas.chain import DeltaChainId

@@ -10,16 +10,16 @@ from hypothesis import given, seed
 from hypothesis import strategies as st
 
 from etcdmanager.object_history.objects.names import ObjectKey
-from etcdmanager.object_history.undelete._kinds._secret import Secret
-from etcdmanager.object_history.undelete._kinds._service import Service
-from etcdmanager.object_history.undelete._kinds._service_account import ServiceAccount
-from etcdmanager.object_history.undelete._plan import build_plan
-from etcdmanager.object_history.undelete._rewrite import (
+from etcdmanager.object_history.undelete._cluster.survivors import assume_detached, find_survivors
+from etcdmanager.object_history.undelete._kinds.secret import Secret
+from etcdmanager.object_history.undelete._kinds.service import Service
+from etcdmanager.object_history.undelete._kinds.service_account import ServiceAccount
+from etcdmanager.object_history.undelete._planning.plan import build_plan
+from etcdmanager.object_history.undelete._planning.rewrite import (
     attach_owners,
     build_owner_patch,
     remap_owners,
 )
-from etcdmanager.object_history.undelete._survivors import assume_detached, find_survivors
 from etcdmanager.object_history.undelete.model import (
     PENDING_OWNERS,
     Action,

@@ -14,7 +14,7 @@ import requests
 
 from agents.stores.bucket_features import read_bucket_features
 from agents.stores.url import open_store
-from nodeup.cluster.preflight._backups import BackupStore, check_bucket
+from nodeup.cluster.preflight._checks.backups import BackupStore, check_bucket
 from nodeup.cluster.preflight.check import Preflight
 from nodeup.cluster.preflight.report import ClusterReport, Severity, Verdict
 from tests.nodeup.cluster.preflight.stores import CLUSTER, NOW, Bucket, run_bucket, write_cluster

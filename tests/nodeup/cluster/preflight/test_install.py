@@ -14,11 +14,11 @@ import yaml
 from agents.errors import NotFoundError, SpecError
 from agents.kube.node_annotations import AppliedConfiguration
 from nodeup.cluster._spec_part import PinnedRelease, build_file_assets, build_user_data_item, find_parts, render_script
-from nodeup.cluster.preflight._release import OfferedRelease, inspect_release
+from nodeup.cluster.preflight._inputs.release import OfferedRelease, inspect_release
 from nodeup.cluster.preflight.check import Preflight
 from nodeup.cluster.preflight.report import ClusterReport, Verdict
 from nodeup.cluster.preflight.text import format_report
-from nodeup.cluster.rollout.client._installed_agents import describe_stale_parts
+from nodeup.cluster.rollout.client._start.installed_agents import describe_stale_parts
 from nodeup.cluster.rollout.objects.nodes import ClusterNode, parse_node
 from nodeup.cluster.rollout.objects.task import AgentsRelease
 from nodeup.spec.section import Section

@@ -10,9 +10,9 @@ from pathlib import Path
 import pytest
 
 from agents.errors import NotFoundError
-from nodeup.cluster.preflight._backups import REQUEST_DOLLARS
-from nodeup.cluster.preflight._cluster_checks import ETCD_RANGE, KOPS_RANGE, TESTED_KUBERNETES
-from nodeup.cluster.preflight._images import rate_testing, recognize_image
+from nodeup.cluster.preflight._checks.backups import REQUEST_DOLLARS
+from nodeup.cluster.preflight._checks.cluster import ETCD_RANGE, KOPS_RANGE, TESTED_KUBERNETES
+from nodeup.cluster.preflight._checks.images import rate_testing, recognize_image
 from nodeup.cluster.preflight.check import Preflight
 from nodeup.cluster.preflight.report import ClusterReport, Severity, Verdict
 from nodeup.cluster.preflight.text import format_report

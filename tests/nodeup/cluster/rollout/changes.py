@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from nodeup.cluster.rollout.node._preview_rules import (
+from nodeup.cluster.rollout.node._impact.rules import (
     NodeChange,
     find_drain_reasons,
     find_notes,

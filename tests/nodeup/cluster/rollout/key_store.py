@@ -18,7 +18,7 @@ from agents.secret import Secret
 from agents.values.versions import Version
 from examples.state_store.keysets import make_keysets
 from nodeup.bootstrap.messages import NodeConfig
-from nodeup.cluster.rollout.client._keys import find_key_violations
+from nodeup.cluster.rollout.client._checks.keys import find_key_violations
 from nodeup.cluster.rollout.client.groups import StoredGroup
 from nodeup.cluster.rollout.keys.fingerprints import describe_keys
 from nodeup.cluster.rollout.objects.nodes import ClusterNode

@@ -18,7 +18,7 @@ from examples.state_store.keysets import make_keysets
 from examples.state_store.stand_ins import write_stub_assets
 from examples.state_store.write import build_example_cluster, write_boot_configs, write_state_store
 from nodeup.bootstrap.messages import NodeConfig
-from nodeup.cluster.rollout.node._preview import preview_task
+from nodeup.cluster.rollout.node._preview.run import preview_task
 from nodeup.cluster.rollout.objects.task import Preview, Task, TaskKind
 from nodeup.load import load_boot_config, load_group_config
 from nodeup.session.options import SessionOptions

@@ -12,9 +12,9 @@ import pytest
 
 from agents.codec.documents import dump_yaml
 from agents.host.rooted import RootedHost
-from nodeup.cluster.rollout.node._api_server_shutdown import API_SERVER, ApiServerShutdown
-from nodeup.cluster.rollout.node._health_checks import PodManifest, identify_pod
-from nodeup.cluster.rollout.node._own_node import KUBELET_KUBECONFIG, OwnNode
+from nodeup.cluster.rollout.node._health.api_server_shutdown import API_SERVER, ApiServerShutdown
+from nodeup.cluster.rollout.node._health.checks import PodManifest, identify_pod
+from nodeup.cluster.rollout.node._internal.own_node import KUBELET_KUBECONFIG, OwnNode
 from nodeup.cri.container import PodContainer, StaticPod
 from tests.fakes.clock import FakeClock
 from tests.fakes.cri_runtime import FakeRuntime

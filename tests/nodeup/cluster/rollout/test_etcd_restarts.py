@@ -13,12 +13,12 @@ from agents.host.rooted import RootedHost
 from agents.service.status import AgentStatus, get_status_path, read_status, write_status
 from etcdmanager.daemon.status.report import build_status
 from nodeup.bootstrap.approved import TRIAL_FILE
-from nodeup.cluster.rollout.node._etcd_gate import await_etcd_restarts, read_etcd_sizes
-from nodeup.cluster.rollout.node._health import measure_baseline
-from nodeup.cluster.rollout.node._health_checks import check_etcd_alarms
-from nodeup.cluster.rollout.node._health_verdict import find_urgent_problem
-from nodeup.cluster.rollout.node._machine import LocalMachine
-from nodeup.cluster.rollout.node._own_node import OwnNode
+from nodeup.cluster.rollout.node._health.checks import check_etcd_alarms
+from nodeup.cluster.rollout.node._health.etcd import await_etcd_restarts, read_etcd_sizes
+from nodeup.cluster.rollout.node._health.gate import measure_baseline
+from nodeup.cluster.rollout.node._health.verdict import find_urgent_problem
+from nodeup.cluster.rollout.node._internal.own_node import OwnNode
+from nodeup.cluster.rollout.node._trial.machine import LocalMachine
 from nodeup.resources.readiness import KUBELET_CONFIG
 from nodeup.resources.unit import STAMP_DIRECTORY
 from nodeup.session.options import SessionOptions

@@ -13,18 +13,18 @@ from hypothesis import strategies as st
 
 from agents.host.rooted import RootedHost
 from agents.service.status import AgentStatus, write_status
-from nodeup.cluster.rollout.node import _health_checks as rules
-from nodeup.cluster.rollout.node._etcd_gate import find_etcd_obstacle
-from nodeup.cluster.rollout.node._health_verdict import Check, GateState, Verdict, add_observation, decide_verdict
-from nodeup.cluster.rollout.node._messages import (
+from nodeup.cluster.rollout.node._health import checks as rules
+from nodeup.cluster.rollout.node._health.etcd import find_etcd_obstacle
+from nodeup.cluster.rollout.node._health.static_pods import read_container_log, read_pod_manifests
+from nodeup.cluster.rollout.node._health.verdict import Check, GateState, Verdict, add_observation, decide_verdict
+from nodeup.cluster.rollout.node._internal.messages import (
     MAX_MESSAGE_LENGTH,
     sanitize_details,
     sanitize_message,
     summarize_apply_error,
 )
-from nodeup.cluster.rollout.node._static_pods import read_container_log, read_pod_manifests
-from nodeup.cluster.rollout.node._trial_steps import Baseline
-from nodeup.cluster.rollout.node._undo import select_runs_to_undo
+from nodeup.cluster.rollout.node._journal.steps import Baseline
+from nodeup.cluster.rollout.node._trial.undo import select_runs_to_undo
 from nodeup.cri.container import PodContainer, StaticPod
 from nodeup.engine.undo_records import RecordedChange, RecordedRun
 from nodeup.paths import MANIFESTS

@@ -12,10 +12,10 @@ import pytest
 
 from agents.host.rooted import RootedHost
 from agents.paths import CONTAINERD_SOCKET
-from nodeup.cluster.rollout.node._health import HealthFailure, await_health, measure_baseline
-from nodeup.cluster.rollout.node._health_runtime import TEST_POD
-from nodeup.cluster.rollout.node._own_node import OwnNode
-from nodeup.cluster.rollout.node._trial_steps import Baseline
+from nodeup.cluster.rollout.node._health.gate import HealthFailure, await_health, measure_baseline
+from nodeup.cluster.rollout.node._health.runtime import TEST_POD
+from nodeup.cluster.rollout.node._internal.own_node import OwnNode
+from nodeup.cluster.rollout.node._journal.steps import Baseline
 from nodeup.resources.container_restart import connect_to_runtime
 from nodeup.resources.readiness import KUBELET_CONFIG
 from tests.fakes.clock import FakeClock

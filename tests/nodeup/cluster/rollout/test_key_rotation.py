@@ -21,7 +21,7 @@ from agents.kube.node_annotations import (
     NodeKeys,
     format_annotation,
 )
-from nodeup.cluster.rollout.client._keys import find_key_violations, find_unfinished_key_changes
+from nodeup.cluster.rollout.client._checks.keys import find_key_violations, find_unfinished_key_changes
 from nodeup.cluster.rollout.client.plan import build_plan
 from nodeup.cluster.rollout.client.plan_model import CohortPreview, RolloutPlan
 from nodeup.cluster.rollout.client.plan_text import format_plan

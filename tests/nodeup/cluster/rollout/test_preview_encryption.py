@@ -6,7 +6,7 @@ from itertools import pairwise
 
 import pytest
 
-from nodeup.cluster.rollout.node._preview_encryption import compare_encryption
+from nodeup.cluster.rollout.node._impact.encryption import compare_encryption
 from tests.nodeup.cluster.rollout.encryption_configs import IDENTITY, aescbc, config
 
 KMS = {"kms": {"apiVersion": "v2", "name": "aws", "endpoint": "unix:///kms.sock"}}

@@ -13,8 +13,8 @@ import pytest
 
 from agents.errors import AgentError
 from agents.host.local import LocalHost
-from nodeup.cluster.rollout.node._fresh_packages import find_missing_debs
-from nodeup.cluster.rollout.objects._fresh_machine import BootDownload, FreshCheck, FreshFinding
+from nodeup.cluster.rollout.node._preview.fresh_packages import find_missing_debs
+from nodeup.cluster.rollout.objects._internal.fresh_machine import BootDownload, FreshCheck, FreshFinding
 from tests.nodeup.cluster.rollout.preview_site import TASK, Site, root, site  # noqa: F401
 from tests.support.http import FakeResponse, http_server
 

@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from nodeup.cluster.rollout.node._preview_rules import (
+from nodeup.cluster.rollout.node._impact.rules import (
     find_drain_reasons,
 )
 from nodeup.facts.facts import InstanceType

@@ -16,8 +16,8 @@ from agents.secret import Secret
 from agents.service.status import AgentStatus, write_status
 from etcdmanager.daemon.status.model import LocalMemberStatus, ManagerStatus, encode_manager_status
 from nodeup.bootstrap.state import save_config_copy
-from nodeup.cluster.rollout.client._versions import list_ignored_settings
-from nodeup.cluster.rollout.node._preview import _split_warnings
+from nodeup.cluster.rollout.client._checks.versions import list_ignored_settings
+from nodeup.cluster.rollout.node._preview.run import _split_warnings
 from nodeup.cluster.rollout.objects.task import AgentsRelease, Preview, SettingChange
 from nodeup.load import load_boot_config
 from nodeup.planners import build_plan_context

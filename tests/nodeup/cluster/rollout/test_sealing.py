@@ -11,7 +11,7 @@ from agents.errors import VerificationError
 from agents.kube.node_annotations import APPLIED_CONFIGURATION_FILE, APPLIED_CONFIGURATION_KIND, AppliedConfiguration
 from agents.pki.sealing import SealingKey, seal
 from nodeup.bootstrap.messages import NodeConfig
-from nodeup.cluster.rollout.node._messages import list_secrets, sanitize_message
+from nodeup.cluster.rollout.node._internal.messages import list_secrets, sanitize_message
 from nodeup.cluster.rollout.node.applied import ensure_sealing_key, read_applied_configuration
 from nodeup.cluster.rollout.objects.nodes import parse_node
 from tests.fakes.rollout_nodes import build_node

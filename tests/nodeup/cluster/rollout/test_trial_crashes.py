@@ -16,12 +16,12 @@ from nodeup.approval import read_origin
 from nodeup.assets.cache import detect_architecture
 from nodeup.bootstrap.approved import APPROVED_FILE, TRIAL_FILE
 from nodeup.bootstrap.messages import NodeConfig
-from nodeup.cluster.rollout.node._health import HealthFailure
-from nodeup.cluster.rollout.node._journal import read_journal
-from nodeup.cluster.rollout.node._machine import LocalMachine, take_over_machine
-from nodeup.cluster.rollout.node._own_node import OwnNode
-from nodeup.cluster.rollout.node._trial import Trial
-from nodeup.cluster.rollout.node._trial_steps import MAX_ATTEMPTS, Baseline, Journal, Outcome
+from nodeup.cluster.rollout.node._health.gate import HealthFailure
+from nodeup.cluster.rollout.node._internal.own_node import OwnNode
+from nodeup.cluster.rollout.node._journal.file import read_journal
+from nodeup.cluster.rollout.node._journal.steps import MAX_ATTEMPTS, Baseline, Journal, Outcome
+from nodeup.cluster.rollout.node._trial.machine import LocalMachine, take_over_machine
+from nodeup.cluster.rollout.node._trial.run import Trial
 from nodeup.cluster.rollout.node.applied import read_applied_configuration
 from nodeup.cluster.rollout.objects.configuration import compute_revision, pack_configuration
 from nodeup.cluster.rollout.objects.task import AgentsRelease, Task, TaskKind

@@ -13,9 +13,9 @@ from nodeup.approval import ConfigSource, approve_config, keep_approved_authorit
 from nodeup.bootstrap import state
 from nodeup.bootstrap.messages import NodeConfig
 from nodeup.certificates.worker_renewal import renew_through_cluster
-from nodeup.cluster.rollout.client._keys import find_key_violations, find_unfinished_key_changes
+from nodeup.cluster.rollout.client._checks.keys import find_key_violations, find_unfinished_key_changes
 from nodeup.cluster.rollout.keys.fingerprints import describe_keyset
-from nodeup.cluster.rollout.node._worker_certificates import (
+from nodeup.cluster.rollout.node._internal.worker_certificates import (
     read_bootstrap_files,
     reissue_certificates,
     restore_bootstrap_files,

@@ -11,7 +11,7 @@ from itertools import islice, product
 import pytest
 
 from agents.errors import RefusedError
-from nodeup.cluster.rotation._phase import Observed, Operation, find_pending_step, next_step
+from nodeup.cluster.rotation._progress.phase import Observed, Operation, find_pending_step, next_step
 from nodeup.cluster.rotation.execute import _build_secret
 from nodeup.cluster.rotation.plan import Action, RotationPlan, StoredKeys, plan_rotation
 from nodeup.cluster.rotation.steps import Step, parse_stored_config

@@ -6,8 +6,15 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from nodeup.cluster.rotation._pod_criteria import _parse_controller
-from nodeup.cluster.rotation._pods import ROOT_CA, Controller, PodCriteria, PodState, choose_evictions, judge_pods
+from nodeup.cluster.rotation._pods.criteria import _parse_controller
+from nodeup.cluster.rotation._pods.selection import (
+    ROOT_CA,
+    Controller,
+    PodCriteria,
+    PodState,
+    choose_evictions,
+    judge_pods,
+)
 
 NOW = datetime(2026, 1, 2, tzinfo=UTC)
 HOUR = timedelta(hours=1)

@@ -18,10 +18,10 @@ from agents.kube.options import NODE_ADMIN_KUBECONFIG
 from agents.pki.issue import create_self_signed_ca
 from agents.pki.keyset import Keyset, KeysetItem
 from agents.secret import Secret
-from nodeup.cluster.rollout.node._key_check import _check_tokens, find_tls_problems
-from nodeup.cluster.rollout.node._tls_probe import probe_tls
-from nodeup.cluster.rotation._pod_restarts import restart_pods
-from nodeup.cluster.rotation._pods import PodCriteria, judge_pods
+from nodeup.cluster.rollout.node._preview.key_check import _check_tokens, find_tls_problems
+from nodeup.cluster.rollout.node._preview.tls_probe import probe_tls
+from nodeup.cluster.rotation._pods.restarts import restart_pods
+from nodeup.cluster.rotation._pods.selection import PodCriteria, judge_pods
 from nodeup.cluster.rotation.clients import ClientOptions, Clients
 from nodeup.cluster.rotation.delegated_trust import has_distrusted_cas, remove_distrusted_cas
 from nodeup.cluster.rotation.keysets import plan_completion

@@ -19,8 +19,8 @@ from agents.secret import Secret
 from agents.stores.kops_state import ClusterState
 from agents.stores.local import LocalStore
 from etcdmanager.object_history.apiserver.locate import ApiServerSetup
-from etcdmanager.operations.backup_queries._retired_keys import add_retired_keys
-from etcdmanager.operations.recovery._encryption_check import check_keys_are_readable, read_keys_after_rotation
+from etcdmanager.operations.backup_queries._internal.retired_keys import add_retired_keys
+from etcdmanager.operations.recovery._key_checks.encryption import check_keys_are_readable, read_keys_after_rotation
 from etcdmanager.operations.target.target import Target
 from etcdmanager.stored.backups.contents.kubernetes_value import describe_value
 from nodeup import cli

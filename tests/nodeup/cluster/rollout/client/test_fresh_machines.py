@@ -13,12 +13,12 @@ from agents.codec.decode import decode
 from agents.codec.encode import encode
 from nodeup.bootstrap.state import compute_config_hash
 from nodeup.cluster._spec_part import PinnedRelease, build_user_data_item, render_script
-from nodeup.cluster.rollout.client._fresh_machines import Launch, combine_findings, inspect_launches
-from nodeup.cluster.rollout.client._user_data import iter_boot_downloads, selects_stored_config
+from nodeup.cluster.rollout.client._new_machines.check import Launch, combine_findings, inspect_launches
+from nodeup.cluster.rollout.client._new_machines.user_data import iter_boot_downloads, selects_stored_config
 from nodeup.cluster.rollout.client.plan import build_plan, find_refusal
 from nodeup.cluster.rollout.client.plan_model import CohortPreview
 from nodeup.cluster.rollout.client.plan_text import format_plan
-from nodeup.cluster.rollout.objects._fresh_machine import FreshFinding
+from nodeup.cluster.rollout.objects._internal.fresh_machine import FreshFinding
 from nodeup.cluster.rollout.objects.record import Rollout
 from nodeup.cluster.rollout.objects.task import Preview
 from nodeup.spec.section import Section

@@ -21,9 +21,9 @@ from agents.kube.node_annotations import parse_applied_configuration
 from agents.pki.keyset import Keyset
 from nodeup.bootstrap.client import PORT
 from nodeup.bootstrap.messages import NodeConfig
-from nodeup.cluster.rollout.client._metal_addons import switch_to_state_store
-from nodeup.cluster.rollout.client._metal_receiver import ADDRESS, run_receiver
-from nodeup.cluster.rollout.client._state_store import read_groups
+from nodeup.cluster.rollout.client._metal.addons import switch_to_state_store
+from nodeup.cluster.rollout.client._metal.receiver import ADDRESS, run_receiver
+from nodeup.cluster.rollout.client._state_store.groups import read_groups
 from nodeup.cluster.rollout.client.groups import StoredGroup
 from nodeup.cluster.rollout.objects.nodes import HOSTS_PATH
 from tests.fakes.kops_controller import KopsController, Reply

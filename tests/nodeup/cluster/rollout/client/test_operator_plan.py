@@ -9,7 +9,7 @@ import pytest
 
 from agents.errors import NotFoundError, RefusedError, SpecError
 from agents.values.versions import Version
-from nodeup.cluster.rollout.client._machines import find_machine_differences, record_machine_settings
+from nodeup.cluster.rollout.client._nodes.machines import find_machine_differences, record_machine_settings
 from nodeup.cluster.rollout.client.groups import compute_plan_digest
 from nodeup.cluster.rollout.client.plan import find_refusal
 from nodeup.cluster.rollout.client.plan_text import format_plan

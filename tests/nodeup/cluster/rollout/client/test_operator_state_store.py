@@ -9,7 +9,7 @@ import pytest
 
 from agents.errors import NotFoundError, SpecError
 from agents.values.versions import Version
-from nodeup.cluster.rollout.client._state_store import read_groups
+from nodeup.cluster.rollout.client._state_store.groups import read_groups
 from nodeup.cluster.rollout.client.groups import StoredGroup
 from nodeup.spec.boot import Role
 from tests.nodeup.cluster.rollout.client.simulated_cluster import CLUSTER, edit_section, write_store

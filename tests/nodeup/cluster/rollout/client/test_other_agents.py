@@ -13,7 +13,7 @@ from agents.kube.node_annotations import AppliedConfiguration
 from nodeup.cluster._spec_part import PinnedRelease, build_user_data_item, render_script
 from nodeup.cluster.rollout.client.other_agents import describe_nodes_without_agents, find_nodes_without_agents
 from nodeup.cluster.rollout.objects.nodes import ClusterNode
-from nodeup.commands._agent_warnings import warn_about_agents
+from nodeup.commands._rollout.agent_warnings import warn_about_agents
 from tests.fakes.kube_api import KubeCluster
 from tests.support.http import http_server
 

@@ -11,7 +11,7 @@ import pytest
 from agents.errors import AccessError
 from agents.kube.node_annotations import AppliedConfiguration
 from agents.values.versions import Version
-from nodeup.cluster.rollout.client import _balancers
+from nodeup.cluster.rollout.client._start import balancers
 from nodeup.cluster.rollout.client.groups import StoredGroup
 from nodeup.cluster.rollout.client.plan_model import CohortPreview, GroupPlan, RolloutPlan
 from nodeup.cluster.rollout.client.plan_text import format_plan
@@ -57,7 +57,7 @@ class Services:
 @pytest.fixture
 def elb(monkeypatch) -> FakeTargetGroups:
     groups = FakeTargetGroups(FakeClock(), {"web": []})
-    monkeypatch.setattr(_balancers, "_create_target_groups_client", lambda _region, _environment: groups)
+    monkeypatch.setattr(balancers, "create_target_groups_client", lambda _region, _environment: groups)
     return groups
 
 
@@ -85,7 +85,7 @@ def plan(
     ]
     nodes += (ClusterNode(name=zone, uid="", group="web", zone=zone) for zone in zones)
     draft = RolloutPlan(rollout=rollout, groups=(group,), skipped=(), violations=(), held_back=())
-    return _balancers.add_balancers(Services(hosts), draft, {name: stored}, nodes, {})
+    return balancers.add_balancers(Services(hosts), draft, {name: stored}, nodes, {})
 
 
 @pytest.mark.parametrize(

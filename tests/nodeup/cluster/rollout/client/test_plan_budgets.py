@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
-from nodeup.cluster.rollout.client._budgets import Drains, find_budget_problems, find_owned_workloads
-from nodeup.cluster.rollout.client._scheduling import NodeMarks
+from nodeup.cluster.rollout.client._nodes.budgets import Drains, find_budget_problems, find_owned_workloads
+from nodeup.cluster.rollout.client._nodes.scheduling import NodeMarks
 from nodeup.cluster.rollout.objects.nodes import ClusterNode
 from tests.nodeup.cluster.rollout.client.budgets import make_pod, require
 

@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from nodeup.cluster.rollout.client._membership import find_missing_groups
+from nodeup.cluster.rollout.client._survey.membership import find_missing_groups
 from nodeup.spec.section import Section
 from tests.fakes.ec2 import FakeEc2
 from tests.nodeup.cluster.rollout.client.plans import make_node

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from nodeup.cluster.rollout.client._misplaced_pods import is_misplaced, list_decisive_labels
+from nodeup.cluster.rollout.client._survey.misplaced_pods import is_misplaced, list_decisive_labels
 from nodeup.cluster.rollout.client.plan_model import CohortPreview
 from nodeup.cluster.rollout.objects.task import Preview
 from tests.nodeup.cluster.rollout.client.budgets import make_pod, require

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from nodeup.cluster.rollout.client._node_metadata import plan_node_metadata
-from nodeup.cluster.rollout.client._scheduling import NodeMarks
+from nodeup.cluster.rollout.client._nodes.node_metadata import plan_node_metadata
+from nodeup.cluster.rollout.client._nodes.scheduling import NodeMarks
 from nodeup.cluster.rollout.objects.record import NodeMetadata
 from nodeup.cluster.rollout.objects.task import Preview
 from nodeup.spec.section import Section

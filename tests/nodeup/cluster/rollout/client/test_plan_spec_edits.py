@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from nodeup.cluster.rollout.client._spec_edits import find_edited_fields, is_cluster_edited
+from nodeup.cluster.rollout.client._state_store.spec_edits import find_edited_fields, is_cluster_edited
 from nodeup.spec.section import Section
 from tests.nodeup.cluster.rollout.client.plans import make_config, make_group
 

@@ -37,8 +37,8 @@ from agents.kube.node_annotations import (
 )
 from agents.pki.sealing import SealingKey
 from nodeup import cli
-from nodeup.cluster.rollout.client._scheduling import parse_node_marks
-from nodeup.cluster.rollout.client._state_store import read_groups
+from nodeup.cluster.rollout.client._nodes.scheduling import parse_node_marks
+from nodeup.cluster.rollout.client._state_store.groups import read_groups
 from nodeup.cluster.rollout.client.follow import Follower
 from nodeup.cluster.rollout.coordinator.loop import run_coordinator
 from nodeup.cluster.rollout.objects.nodes import GROUP_LABEL
@@ -47,8 +47,8 @@ from nodeup.cluster.rollout.objects.secrets import SECRETS_PATH
 from nodeup.cluster.rollout.objects.store import read_rollout, write_rollout
 from nodeup.cluster.rollout.objects.task import Preview, SettingChange, TaskKind
 from nodeup.commands import rotate
-from nodeup.commands._rotate_rollouts import RotationRollouts
-from nodeup.commands._rotate_status import find_cluster
+from nodeup.commands._rotate.rollouts import RotationRollouts
+from nodeup.commands._rotate.status import find_cluster
 from tests.nodeup.cluster.rollout.client.simulated_cluster import (
     CLUSTER,
     NODES,

@@ -22,8 +22,8 @@ from agents.stores.local import LocalStore
 from examples.state_store.write import build_example_cluster, write_boot_configs, write_state_store
 from nodeup.bootstrap.messages import NodeConfig
 from nodeup.bootstrap.tokens import MACHINE_KEY
-from nodeup.cluster.rollout.client._state_store import read_groups
-from nodeup.cluster.rollout.node._preview import preview_task
+from nodeup.cluster.rollout.client._state_store.groups import read_groups
+from nodeup.cluster.rollout.node._preview.run import preview_task
 from nodeup.cluster.rollout.objects.record import Rollout, RolloutPhase, Upgrade
 from nodeup.cluster.rollout.objects.store import write_rollout
 from nodeup.cluster.rollout.objects.task import Task, TaskKind, TaskResult

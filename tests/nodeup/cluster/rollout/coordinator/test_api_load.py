@@ -14,8 +14,8 @@ from datetime import timedelta
 import pytest
 
 from agents.clock import SystemClock
-from nodeup.cluster.rollout.coordinator._decide import Observations, decide
-from nodeup.cluster.rollout.coordinator._node_index import NodeIndex
+from nodeup.cluster.rollout.coordinator._caches.node_index import NodeIndex
+from nodeup.cluster.rollout.coordinator._decisions.decide import Observations, decide
 from nodeup.cluster.rollout.coordinator.loop import run_coordinator
 from nodeup.cluster.rollout.objects.record import RolloutPhase
 from nodeup.cluster.rollout.objects.task import TaskKind

@@ -8,13 +8,15 @@ from datetime import timedelta
 
 import pytest
 
-from agents.clouds.protocol import _TargetHealth
+from agents.clouds._ec2.protocol import TargetHealth
 from agents.errors import AccessError, TransientError
 from agents.kube.node_annotations import TaskPhase
-from nodeup.cluster.rollout.coordinator import _balancers, transitions
-from nodeup.cluster.rollout.coordinator._traffic import Departure, decide_departure, is_serving
+from nodeup.cluster.rollout.coordinator import transitions
+from nodeup.cluster.rollout.coordinator._balancers import registration
+from nodeup.cluster.rollout.coordinator._balancers.traffic import Departure, decide_departure, is_serving
 from nodeup.cluster.rollout.coordinator.cleanup import force_abort
-from nodeup.cluster.rollout.objects.record import NodeStep, Rollout, RolloutPhase, _BalancerTarget
+from nodeup.cluster.rollout.objects._internal.balancer_target import BalancerTarget
+from nodeup.cluster.rollout.objects.record import NodeStep, Rollout, RolloutPhase
 from nodeup.cluster.rollout.objects.task import Preview, TaskKind
 from tests.fakes.memory_kube_api import NODES, PODS
 from tests.fakes.rollout_nodes import build_rollout, start_rollout
@@ -35,7 +37,7 @@ class BalancedCluster(Simulation):
         for name in self.nodes:
             self.api.patch(f"{NODES}/{name}", {"spec": {"providerID": f"aws:///eu-west-1a/{name}"}})
         self.elb = FakeTargetGroups(self.clock, {group: list(self.nodes), "foreign": ["i-1", "i-2"]})
-        monkeypatch.setattr(_balancers, "connect", lambda _region: self.elb)
+        monkeypatch.setattr(registration, "connect", lambda _region: self.elb)
         #: The state of a node's target when its pod was evicted, and when it started to apply its change.
         self.disruptions: dict[tuple[str, str], str] = {}
         self.fewest_healthy = size
@@ -182,9 +184,9 @@ def test_retry_of_a_failed_node_must_bring_back_its_earlier_health(monkeypatch) 
 
 
 def test_last_healthy_target_that_a_controller_has_deregistered_is_evicted_at_once() -> None:
-    target = _BalancerTarget(group=format_arn("web"), instance="web-0", port=30080, was_healthy=True)
+    target = BalancerTarget(group=format_arn("web"), instance="web-0", port=30080, was_healthy=True)
     states = {"web-0": "draining", "web-1": "unhealthy"}
-    targets = [_TargetHealth(instance=name, port=30080, state=state) for name, state in states.items()]
+    targets = [TargetHealth(instance=name, port=30080, state=state) for name, state in states.items()]
 
     assert decide_departure(target, targets) is Departure.DONE
 
@@ -262,9 +264,9 @@ def test_balancers_that_cannot_be_observed_get_a_fixed_time(monkeypatch) -> None
     ],
 )
 def test_health_may_move_to_another_node_with_the_pods(states: list[str], *, has_no_pod: bool, expected: bool) -> None:
-    target = _BalancerTarget(group=format_arn("web"), instance="0", port=30080, was_healthy=True, unhealthy_before=1)
+    target = BalancerTarget(group=format_arn("web"), instance="0", port=30080, was_healthy=True, unhealthy_before=1)
     targets = [
-        _TargetHealth(instance=str(number), port=30080, state=state, health_check_port="31999")
+        TargetHealth(instance=str(number), port=30080, state=state, health_check_port="31999")
         for number, state in enumerate(states)
     ]
 

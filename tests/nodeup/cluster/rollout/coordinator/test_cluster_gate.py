@@ -9,9 +9,9 @@ import pytest
 
 from agents.kube.drain import set_unschedulable
 from agents.kube.node_annotations import TaskPhase, TaskStatus
-from nodeup.cluster.rollout.coordinator._decide import Observations, decide
-from nodeup.cluster.rollout.coordinator._node_index import NodeIndex
-from nodeup.cluster.rollout.coordinator._steps import StepObservation
+from nodeup.cluster.rollout.coordinator._caches.node_index import NodeIndex
+from nodeup.cluster.rollout.coordinator._decisions.decide import Observations, decide
+from nodeup.cluster.rollout.coordinator._decisions.steps import StepObservation
 from nodeup.cluster.rollout.coordinator.transitions import force_resume, resume, succeed
 from nodeup.cluster.rollout.objects.addons import AddonPod
 from nodeup.cluster.rollout.objects.record import NodeMetadata, NodeStep, RolloutPhase

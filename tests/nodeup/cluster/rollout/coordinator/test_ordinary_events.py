@@ -7,9 +7,9 @@ from datetime import timedelta
 import pytest
 
 from agents.kube.node_annotations import REBOOT_CONDITION, TaskPhase, TaskStatus
-from nodeup.cluster.rollout.coordinator._node_feed import NodeFeed
-from nodeup.cluster.rollout.coordinator._node_index import NodeIndex
-from nodeup.cluster.rollout.coordinator._removals import REMOVAL_TIMEOUT
+from nodeup.cluster.rollout.coordinator._caches.node_index import NodeIndex
+from nodeup.cluster.rollout.coordinator._decisions.removals import REMOVAL_TIMEOUT
+from nodeup.cluster.rollout.coordinator._reconcile.node_feed import NodeFeed
 from nodeup.cluster.rollout.objects.addons import ADDON_PODS_PATH
 from nodeup.cluster.rollout.objects.record import NodeStep, RolloutPhase
 from tests.fakes.memory_kube_api import NODES

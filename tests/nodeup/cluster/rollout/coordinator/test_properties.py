@@ -16,8 +16,8 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, rule
 from agents.errors import RefusedError
 from agents.kube.api import Document
 from agents.kube.node_annotations import TaskPhase
-from nodeup.cluster.rollout.coordinator._decide import Observations, decide
-from nodeup.cluster.rollout.coordinator._node_index import NodeIndex
+from nodeup.cluster.rollout.coordinator._caches.node_index import NodeIndex
+from nodeup.cluster.rollout.coordinator._decisions.decide import Observations, decide
 from nodeup.cluster.rollout.coordinator.admission import LOST_AFTER, compute_max_unavailable
 from nodeup.cluster.rollout.coordinator.transitions import abort, pause, resume
 from nodeup.cluster.rollout.objects.nodes import ClusterNode, parse_node

@@ -10,8 +10,8 @@ import pytest
 from agents.errors import RefusedError
 from agents.kube.drain import set_unschedulable
 from agents.kube.node_annotations import TaskPhase, TaskStatus
-from nodeup.cluster.rollout.coordinator._restores import pause_after_restore, was_restored
-from nodeup.cluster.rollout.coordinator._steps import RESPONSE_TIMEOUT
+from nodeup.cluster.rollout.coordinator._decisions.steps import RESPONSE_TIMEOUT
+from nodeup.cluster.rollout.coordinator._reconcile.restores import pause_after_restore, was_restored
 from nodeup.cluster.rollout.coordinator.admission import LOST_AFTER
 from nodeup.cluster.rollout.coordinator.cleanup import force_abort
 from nodeup.cluster.rollout.coordinator.progress import summarize_groups

@@ -30,7 +30,7 @@ from agents.pki.issue import CertificateRequest, CertificateUsage, issue_certifi
 from agents.pki.keypair import generate_rsa_key
 from agents.service.status import AgentStatus, write_status
 from nodeup.bootstrap.messages import NodeConfig
-from nodeup.cluster.rollout.node._own_node import KUBELET_KUBECONFIG
+from nodeup.cluster.rollout.node._internal.own_node import KUBELET_KUBECONFIG
 from nodeup.cluster.rollout.node.applied import ensure_sealing_key
 from nodeup.cluster.rollout.node.execute import execute_pending_task
 from nodeup.cluster.rollout.objects.configuration import compute_revision

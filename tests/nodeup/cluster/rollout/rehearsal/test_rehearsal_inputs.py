@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from nodeup.cluster.rollout.rehearsal._binaries import extract_tarball_file
+from nodeup.cluster.rollout.rehearsal._internal.binaries import extract_tarball_file
 from nodeup.cluster.rollout.rehearsal.run import WORK_DIRECTORY
 from tests.fakes.image_archive import docker_archive, oci_archive
 from tests.fakes.registry import Registry, digest, make_layer

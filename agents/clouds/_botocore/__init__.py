@@ -1,0 +1,1 @@
+"""Run botocore with this project's settings, proxy and trust rules."""

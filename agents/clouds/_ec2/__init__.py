@@ -1,0 +1,1 @@
+"""What a rollout needs from AWS: instances, launch templates and target groups."""

@@ -1,0 +1,1 @@
+"""Read settings files that people type. Start with `reader`."""

@@ -1,0 +1,1 @@
+"""The connection and the credentials of an API client."""

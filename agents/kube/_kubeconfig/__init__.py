@@ -1,0 +1,1 @@
+"""Read kubeconfig files as client-go does, and refresh their OIDC tokens."""

@@ -1,0 +1,1 @@
+"""Keep a watch of the Kubernetes API going. Start with `loop`."""

@@ -1,0 +1,1 @@
+"""What the stores for buckets share: clients, uploads in chunks, and listings."""

@@ -1,0 +1,1 @@
+"""Give obstore the credentials of each cloud."""

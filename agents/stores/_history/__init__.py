@@ -1,0 +1,1 @@
+"""Read the previous versions and deleted objects of each kind of bucket."""

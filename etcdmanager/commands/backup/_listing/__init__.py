@@ -1,0 +1,1 @@
+"""The text below the table of `list-backups`."""

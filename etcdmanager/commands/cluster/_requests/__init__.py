@@ -1,0 +1,1 @@
+"""What the commands that send a request to the leader share."""

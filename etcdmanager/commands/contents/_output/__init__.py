@@ -1,0 +1,1 @@
+"""Formatting that the commands that read a backup share."""

@@ -1,0 +1,1 @@
+"""The implementation of `etcd-manager restore-backup`. Start with `steps`."""

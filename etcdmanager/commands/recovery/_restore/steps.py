@@ -1,0 +1,247 @@
+"""The steps of `etcd-manager restore-backup`. Start with `restore_cluster`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from datetime import timedelta
+from functools import partial
+from pathlib import Path
+
+from agents.cli.confirm import CommandPlan, ConfirmationMode
+from agents.cli.options import CommonOptions
+from agents.cli.progress import StepReporter, print_progress
+from agents.exit_codes import ExitCode
+from agents.values.durations import parse_human_duration
+from etcdmanager.commands.common.progress import show_backup_progress, show_message, show_percentage
+from etcdmanager.commands.recovery._restore.kubernetes_output import (
+    FinishedRestore,
+    add_impact_to_plan,
+    format_impact,
+    print_restore_result,
+)
+from etcdmanager.commands.recovery._restore.plan_output import (
+    format_data_warnings,
+    format_store_warnings,
+    preview_point_in_time_restore,
+    preview_restore,
+)
+from etcdmanager.commands.recovery._restore.progress import RestoreProgressPrinter, RestoreProgressStyle
+from etcdmanager.commands.recovery._restore.result_output import (
+    describe_finished_restore,
+    describe_upstream_restore,
+    print_queued_restore,
+)
+from etcdmanager.operations.recovery.backup_choice import choose_backup
+from etcdmanager.operations.recovery.kubernetes.survey import KubernetesSurvey, UnpackedBackup, survey_plan
+from etcdmanager.operations.recovery.point_in_time import (
+    PointInTimePlan,
+    PointRequest,
+    create_backup_for_plan,
+    plan_point_in_time_restore,
+)
+from etcdmanager.operations.recovery.restore_checks import (
+    RestoreOverrides,
+    require_no_concurrent_restore,
+    require_restore_allowed,
+)
+from etcdmanager.operations.recovery.restore_plan import LocalVerification, RestorePlan, plan_restore
+from etcdmanager.operations.recovery.restore_queue import QueuedRestore, queue_restore, wait_for_restore
+from etcdmanager.operations.recovery.upstream_restore import describe_queued_restore
+from etcdmanager.operations.target.target import Target
+
+
+def restore_cluster(request: RestoreBackupRequest) -> ExitCode:
+    """Replace the data of an etcd cluster with a backup or an earlier state, or only show the plan.
+
+    The cluster is not changed before the restore is queued in the backup store. The leader then performs the restore,
+    even if this process is killed. Until a leader has claimed the restore, Ctrl-C cancels it and the timeout makes it
+    expire. With upstream's managers, the restore stays queued in both cases. The state of Kubernetes afterwards does
+    not affect the exit code.
+
+    Raises:
+        RefusedError: If a safety rule forbids the restore, or the confirmation fails.
+        NotFoundError: If the store does not have the backup or the point in time.
+        VerificationError: If the backup is corrupt.
+        BusyError: If another restore is queued or in progress.
+        DeadlineError: If the restore makes no progress within the timeout. The message says if it continues.
+        AgentError: If the leader reports that the restore has failed.
+    """
+    request.require_matching_cluster_name()
+    proposal = _plan_without_writing(request)
+    if (exit_code := _show_refuse_or_confirm(request, proposal)) is not None:
+        return exit_code
+
+    plan = _store_new_backup_if_point_in_time(request, proposal)
+    _print_unseen_warnings(request, proposal, plan)
+    queued = _queue_for_leader(request, plan)
+    if not request.should_wait:
+        print_queued_restore(request.output, queued, request.timeout_text)
+        return ExitCode.OK
+
+    finished = _wait_for_leader(request, queued)
+    _report_and_wait_for_kubernetes(request, finished, proposal.kubernetes)
+    return ExitCode.OK
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RestoreBackupRequest:
+    """The restore that the operator requested on the command line."""
+
+    target: Target
+    #: A backup's name, a prefix of one, or a keyword such as "latest".
+    backup: str
+    #: The point that --at or --before selects, or None if neither was given.
+    point: PointRequest | None
+    overrides: RestoreOverrides
+    reason: str
+    #: Extra directories to search for etcd binaries.
+    binaries: tuple[str, ...]
+    scratch: Path
+    should_wait: bool
+    #: The value of --timeout as it was typed, for messages.
+    timeout_text: str
+    output: CommonOptions
+    progress: RestoreProgressStyle
+    confirmation: ConfirmationMode
+    #: Raises RefusedError if --yes is given and --cluster does not name the target.
+    require_matching_cluster_name: Callable[[], None]
+    #: Returns an exit code if the plan is only shown, or None once the operator has confirmed it.
+    show_plan_or_confirm: Callable[[CommandPlan], ExitCode | None]
+
+    @property
+    def timeout(self) -> timedelta:
+        """The longest time to wait without progress."""
+        return parse_human_duration(self.timeout_text)
+
+    @property
+    def is_preconfirmed(self) -> bool:
+        """Whether --yes has confirmed the restore, so that the operator does not see the plan."""
+        return self.confirmation is ConfirmationMode.GIVEN
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class _Proposal:
+    """The data to restore, the result of the safety rules, and the effects on Kubernetes."""
+
+    plan: RestorePlan | PointInTimePlan
+    kubernetes: KubernetesSurvey
+
+
+def _plan_without_writing(request: RestoreBackupRequest) -> _Proposal:
+    """Find the full backup or the deltas that have the requested data, and evaluate the safety rules.
+
+    The store is only read, except that a corrupt backup may be marked as such in its manifest.
+    """
+    at = request.point.at if request.point is not None else ""
+    backup = choose_backup(request.target, request.backup, at, on_warning=show_message)
+    if backup is None and request.point is not None:
+        return _propose_point_in_time(request, request.point)
+    return _propose_full_backup(request, backup or request.backup)
+
+
+def _show_refuse_or_confirm(request: RestoreBackupRequest, proposal: _Proposal) -> ExitCode | None:
+    """Return an exit code if the plan is only shown, or None if the restore is allowed and confirmed."""
+    plan = proposal.plan
+    if isinstance(plan, PointInTimePlan):
+        preview = preview_point_in_time_restore(plan, request.target, request.overrides, request.binaries)
+    else:
+        preview = preview_restore(plan, request.overrides, request.binaries)
+    exit_code = request.show_plan_or_confirm(add_impact_to_plan(preview, proposal.kubernetes))
+    if request.confirmation is ConfirmationMode.ASK:
+        # Another operator may have started a restore while the prompt was waiting.
+        require_no_concurrent_restore(plan.judgement, request.target)
+    return exit_code
+
+
+def _store_new_backup_if_point_in_time(request: RestoreBackupRequest, proposal: _Proposal) -> RestorePlan:
+    """Return the plan for a full backup, because the leader restores nothing else.
+
+    For a point in time, replay the deltas into a new backup in the store, and evaluate the safety rules again.
+    """
+    if isinstance(proposal.plan, RestorePlan):
+        return proposal.plan
+    point_plan = proposal.plan
+    backup = create_backup_for_plan(point_plan, request.target.backups, scratch=request.scratch, report=show_percentage)
+    verification = _configure_verification(request, is_required=not request.should_wait)
+    plan = plan_restore(request.target, backup, request.overrides, verification, point=point_plan)
+    require_restore_allowed(plan.judgement)
+    return plan
+
+
+def _print_unseen_warnings(request: RestoreBackupRequest, proposal: _Proposal, plan: RestorePlan) -> None:
+    """Print the warnings that the operator has not seen, because --yes skipped the plan or the backup is new."""
+    warnings: list[str] = []
+    if isinstance(proposal.plan, PointInTimePlan):
+        warnings += format_data_warnings(plan)
+    elif request.is_preconfirmed:
+        warnings += format_data_warnings(plan)
+        warnings += format_store_warnings(plan)
+    kubernetes = proposal.kubernetes
+    if kubernetes.is_kubernetes and request.is_preconfirmed and request.progress is not RestoreProgressStyle.JSON:
+        warnings += format_impact(kubernetes.impact)
+    if warnings:
+        show_message("\n".join(warnings))
+
+
+def _queue_for_leader(request: RestoreBackupRequest, plan: RestorePlan) -> QueuedRestore:
+    """Write the restore command to the store, in upstream's format."""
+    overrides = request.overrides
+    # Keep the objects that record machines and disks in their latest state.
+    keep_latest = not (overrides.exact or overrides.clone)
+    return queue_restore(plan, overrides, reason=request.reason, timeout=request.timeout, keep_latest=keep_latest)
+
+
+def _wait_for_leader(request: RestoreBackupRequest, queued: QueuedRestore) -> FinishedRestore:
+    """Show the progress until the leader has restored etcd and has backed up the replaced data."""
+    if queued.plan.is_executor_unknown and request.progress is not RestoreProgressStyle.JSON:
+        print_progress(describe_queued_restore(request.target, queued.command, is_upstream=False))
+    printer = RestoreProgressPrinter(request.progress)
+    result = wait_for_restore(queued, request.timeout, listener=printer, on_message=print_progress)
+    if result is None:
+        return describe_upstream_restore(queued)
+    receipt, pre_restore = result
+    return describe_finished_restore(request.target, receipt, pre_restore, is_exact=request.overrides.exact)
+
+
+def _report_and_wait_for_kubernetes(
+    request: RestoreBackupRequest, finished: FinishedRestore, kubernetes: KubernetesSurvey
+) -> None:
+    """Print the result and the command that undoes it. For Kubernetes data, also wait for the cluster to be ready."""
+    is_quiet = request.progress is RestoreProgressStyle.JSON
+    print_restore_result(request.output, finished, kubernetes, request.timeout, is_quiet=is_quiet)
+
+
+def _propose_full_backup(request: RestoreBackupRequest, backup: str) -> _Proposal:
+    # Each member verifies the backup before anything is stopped. A command that shows no plan and waits for the result
+    # therefore reports corruption without verifying the backup on this machine.
+    relies_on_members = request.is_preconfirmed and request.should_wait
+    unpacked = UnpackedBackup(request.target)
+    verification = _configure_verification(request, is_required=not relies_on_members, unpacked=unpacked)
+    plan = plan_restore(request.target, backup, request.overrides, verification)
+    return _Proposal(plan=plan, kubernetes=_compare_with_kubernetes(request, plan, unpacked))
+
+
+def _propose_point_in_time(request: RestoreBackupRequest, point: PointRequest) -> _Proposal:
+    plan = plan_point_in_time_restore(request.target, request.target.control, point, request.overrides)
+    return _Proposal(plan=plan, kubernetes=_compare_with_kubernetes(request, plan))
+
+
+def _compare_with_kubernetes(
+    request: RestoreBackupRequest, plan: RestorePlan | PointInTimePlan, unpacked: UnpackedBackup | None = None
+) -> KubernetesSurvey:
+    overrides = request.overrides
+    return survey_plan(
+        request.target, plan, scratch=request.scratch, clone=overrides.clone, exact=overrides.exact, unpacked=unpacked
+    )
+
+
+def _configure_verification(
+    request: RestoreBackupRequest, *, is_required: bool, unpacked: UnpackedBackup | None = None
+) -> LocalVerification:
+    return LocalVerification(
+        is_required=is_required,
+        scratch=request.scratch,
+        progress_for=partial(show_backup_progress, StepReporter()),
+        inspect=unpacked.inspect if unpacked else None,
+    )

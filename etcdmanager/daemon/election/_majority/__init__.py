@@ -1,0 +1,1 @@
+"""Elect the leader by a majority of the managers. Start with `elect`."""

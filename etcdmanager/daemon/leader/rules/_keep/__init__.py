@@ -1,0 +1,1 @@
+"""Rules for a restore that keeps the latest state of objects."""

@@ -1,0 +1,1 @@
+"""Measure the latency of etcd's disk, and decide whether it is slow."""

@@ -1,0 +1,1 @@
+"""Write the latest state of some objects into restored data."""

@@ -1,0 +1,1 @@
+"""Read the TLS files for etcd, and explain a handshake that fails."""

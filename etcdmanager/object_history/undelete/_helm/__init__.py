@@ -1,0 +1,1 @@
+"""Recognize Helm's releases, and keep them consistent."""

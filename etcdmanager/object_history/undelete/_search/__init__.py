@@ -1,0 +1,1 @@
+"""Find deleted objects in the recorded history. Start with `find`."""

@@ -1,0 +1,225 @@
+"""Read deletions and the versions of objects from the recorded changes."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from dataclasses import replace
+from functools import cache, cached_property
+from itertools import groupby
+from pathlib import Path
+
+from etcdmanager.object_history.objects.names import ObjectKey, ObjectSelector, parse_object_key
+from etcdmanager.object_history.timeline.extent import HistoryExtent
+from etcdmanager.object_history.timeline.model import (
+    Bound,
+    HistoryGap,
+    KeyState,
+    TimedChange,
+    TimelinePoint,
+)
+from etcdmanager.object_history.timeline.timeline import Timeline
+from etcdmanager.object_history.undelete._helm.releases import (
+    find_uninstalls,
+    include_uninstalls,
+    mark_pruned_records,
+    parse_record_key,
+)
+from etcdmanager.object_history.undelete._internal.deletions import (
+    UNINSTALL_DURATION,
+    Deletion,
+    Deletions,
+    find_deletions,
+    list_latest_deletions,
+    omit_later,
+)
+from etcdmanager.object_history.undelete._internal.handler import Stage
+from etcdmanager.object_history.undelete._kinds import handler_for
+from etcdmanager.object_history.undelete._search.decoding import DecodedValues
+from etcdmanager.object_history.undelete._search.versions import LaterVersions, build_stored_value
+from etcdmanager.object_history.undelete.model import (
+    Candidate,
+    Document,
+    Role,
+    get_uid,
+)
+from etcdmanager.object_history.undelete.scope import Scope, is_excluded
+from etcdmanager.stored.backups.formats.keyspace import StoredValue
+
+
+class HistoryReader:
+    """Reads the history for one command, and decodes each value at most once. All methods block."""
+
+    def __init__(
+        self, timeline: Timeline, decoded: DecodedValues, *, scratch: Path, excluded: Sequence[ObjectSelector]
+    ) -> None:
+        self._timeline = timeline
+        self._decoded = decoded
+        self._scratch = scratch
+        self._excluded = excluded
+        #: The ranges of revisions that were recorded late, among the changes that have been read, by first revision.
+        self.undated: dict[int, HistoryGap] = {}
+        #: The end of the period in which deletions must have begun. Later changes are still read.
+        self.until: Bound = None
+        #: True if the records of the candidates' Helm releases are needed, even if they are not candidates.
+        self.reads_releases = False
+        self._gap_starts: set[int] = set()
+        self._values: dict[Deletion, StoredValue | None] = {}
+
+    @cached_property
+    def extent(self) -> HistoryExtent:
+        """The revisions that were recorded when the search began."""
+        return self._timeline.read_extent()
+
+    def is_later(self, point: TimelinePoint) -> bool:
+        """Return True if a point lies after the end of the period."""
+        return self.extent.is_after(point, self.until)
+
+    def read_changes(
+        self, since: Bound, select: Callable[[bytes], bool], gaps: list[HistoryGap]
+    ) -> Iterator[TimedChange]:
+        """Yield the changes to the selected keys, and add the gaps between them to `gaps`."""
+        for item in self._timeline.changes(since=since, until=None, select=select):
+            if isinstance(item, TimedChange):
+                yield item
+            elif not item.loses_changes:
+                self.undated.setdefault(item.first_revision, item)
+            elif item not in gaps:
+                self._gap_starts.add(item.first_revision)
+                gaps.append(item)
+
+    def read_deletions(
+        self, since: Bound, is_selected: Callable[[ObjectKey], bool], gaps: list[HistoryGap]
+    ) -> tuple[Deletions, Collection[Deletion]]:
+        """Return the deletions of selected objects and of all containers, and the Helm uninstalls among them."""
+
+        def is_kept(etcd_key: bytes) -> bool:
+            return (key := parse_object_key(etcd_key)) is not None and is_selected(key)
+
+        @cache
+        def is_relevant(etcd_key: bytes) -> bool:
+            key = parse_object_key(etcd_key)
+            return key is not None and (handler_for(key).stage is Stage.CONTAINERS or is_selected(key))
+
+        deletions, writes = scan_deletions(self.read_changes(since, is_relevant, gaps), keep_value=is_kept)
+        record_writes = {change.key: change for key, change in reversed(writes) if not self.is_excluded(key)}
+        if not record_writes:
+            return omit_later(deletions, self.is_later), ()
+        start = min(each.time for each in record_writes.values()) - UNINSTALL_DURATION
+        changes = [
+            (key, each)
+            for each in self.read_changes(start, record_writes.__contains__, [])
+            if (key := parse_object_key(each.key))
+        ]
+        values = [build_stored_value(key, each.value or b"", each.revision) for key, each in changes]
+        self._decoded.load(each for each in values if each.value)
+        uninstalls = find_uninstalls(
+            ((*change, self._decoded.documents.get(value)) for change, value in zip(changes, values, strict=True)),
+            self.is_later,
+        )
+        uninstalls = {
+            key: each for key, each in uninstalls.items() if self._is_selected(each, record_writes, deletions)
+        }
+        # If an uninstall began before the period, the changes between the two have not been read, as in a gap.
+        self._gap_starts.update(
+            each.revision for key, each in uninstalls.items() if each.revision < record_writes[key.etcd_key].revision
+        )
+        deletions = include_uninstalls(deletions, uninstalls)
+        return omit_later(deletions, self.is_later), uninstalls.values()
+
+    def _is_selected(self, uninstall: Deletion, writes: Mapping[bytes, TimedChange], deletions: Deletions) -> bool:
+        """Return True if an uninstall was under way during the period. `writes` has each record's first write."""
+        first = writes[uninstall.key.etcd_key]
+        written = TimelinePoint(revision=first.revision, time=first.time, chain=first.chain)
+        had_ended = uninstall.end_revision is not None and uninstall.key not in deletions
+        return not (had_ended or uninstall.end.time < first.time or self.is_later(written))
+
+    def select_deleted(self, scope: Scope, deletions: Deletions) -> tuple[dict[ObjectKey, Role], Sequence[Deletion]]:
+        """Return the roles and the latest deletions of the deleted objects that `scope` selects."""
+        latest = list_latest_deletions(deletions, scope.may_contain)
+        values = {each.key: value for each, value in self.read_values(latest, deletions).items()}
+        excluded = {key: values.pop(key) for key in list(values) if self.is_excluded(key)}
+        roles = self.choose_roles(scope, values)
+        roles |= dict.fromkeys(() if scope.needs_content else excluded, Role.MATCHED)
+        return roles, [each for each in latest if each.key in roles]
+
+    def read_values(self, chosen: Sequence[Deletion], deletions: Deletions) -> dict[Deletion, StoredValue]:
+        """Return the known values of objects before their deletions began."""
+        for run in self.split_at_gaps(each for each in chosen if each not in self._values):
+            # An object that was not written during the period has the value that it had before the first deletion.
+            with self._timeline.open_state(self.find_point_before(run[0]), scratch=self._scratch) as state:
+                self._values |= {each: read_last_values([each], deletions, state).get(each.key) for each in run}
+        return {each: value for each in chosen if (value := self._values[each])}
+
+    def read_documents(self, chosen: Sequence[Deletion], deletions: Deletions) -> dict[Deletion, Document]:
+        """Return the objects before their deletions began, except for excluded and unreadable ones."""
+        values = self.read_values([each for each in chosen if not self.is_excluded(each.key)], deletions)
+        self._decoded.load(values.values())
+        return {each: document for each, value in values.items() if (document := self._decoded.documents.get(value))}
+
+    def split_at_gaps(self, deletions: Iterable[Deletion]) -> list[list[Deletion]]:
+        """Sort deletions, and group those between which all changes are recorded. Each group needs one full backup."""
+        ordered = sorted(deletions, key=lambda each: each.position)
+        runs = groupby(ordered, lambda each: (each.chain, sum(start < each.revision for start in self._gap_starts)))
+        return [list(run) for _, run in runs]
+
+    def choose_roles(self, scope: Scope, values: Mapping[ObjectKey, StoredValue]) -> dict[ObjectKey, Role]:
+        """Return the selected objects. An unreadable object may be one of them, so it is included."""
+        values = {key: stored for key, stored in values.items() if scope.may_contain(key, stored.value)}
+        self._decoded.load(values.values())
+        documents = {key: self._decoded.documents.get(stored) for key, stored in values.items()}
+        roles = {key: scope.choose_role(key, each) if each else Role.MATCHED for key, each in documents.items()}
+        return {key: role for key, role in roles.items() if role}
+
+    def add_later_versions(
+        self, documents: Mapping[ObjectKey, Document], versions: LaterVersions, gaps: Sequence[HistoryGap]
+    ) -> dict[ObjectKey, Candidate]:
+        """Return a candidate for each object, with the versions that it had later."""
+        values = {key: versions.list_values(key, get_uid(document)) for key, document in documents.items()}
+        self._decoded.load(value for each in values.values() for value in each)
+        candidates = {}
+        for key, document in documents.items():
+            uid = get_uid(document)
+            decoded = [self._decoded.documents.get(value) for value in values[key]]
+            candidates[key] = Candidate(
+                key=key,
+                document=document,
+                later=tuple(each for each in decoded if each and get_uid(each) == uid),
+                is_last_known=all(decoded) and versions.is_complete(key, uid, gaps),
+            )
+        return candidates
+
+    def find_point_before(self, deletion: Deletion) -> TimelinePoint:
+        """Return the last state that a deletion had not affected."""
+        return self._timeline.at_revision(deletion.revision - 1, deletion.chain)
+
+    def is_excluded(self, key: ObjectKey) -> bool:
+        """Return True if the operator has excluded an object."""
+        return is_excluded(key, self._excluded)
+
+
+def scan_deletions(
+    changes: Iterable[TimedChange], *, keep_value: Callable[[bytes], bool]
+) -> tuple[Deletions, list[tuple[ObjectKey, TimedChange]]]:
+    """Return the deletions among `changes`, and the changes to Helm records without their values."""
+    writes = []
+
+    def observe(change: TimedChange) -> TimedChange:
+        if (key := parse_object_key(change.key)) and parse_record_key(key):
+            writes.append((key, replace(change, value=None)))
+        return change
+
+    deletions = find_deletions(map(observe, changes), keep_value=keep_value)
+    return mark_pruned_records(deletions, writes), writes
+
+
+def read_last_values(chosen: Sequence[Deletion], deletions: Deletions, state: KeyState) -> dict[ObjectKey, StoredValue]:
+    """Return the known values of objects before their deletions began. They can be newer than `state`."""
+    values = {}
+    for deletion in chosen:
+        key = deletion.key
+        if deletion.last_value is None and key.etcd_key in state:
+            values[key] = state.get(key.etcd_key)
+        # The second value is from after the deletion of the object's namespace or CRD began.
+        elif value := deletion.last_value or deletions[key][-1].last_value:
+            values[key] = build_stored_value(key, value, deletion.revision - 1)
+    return values

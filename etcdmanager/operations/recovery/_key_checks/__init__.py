@@ -1,0 +1,1 @@
+"""Check that a backup's keys are still those of the cluster."""

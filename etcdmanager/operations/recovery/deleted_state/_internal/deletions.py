@@ -1,0 +1,163 @@
+"""Find the deletions of a cluster in the history of its objects. No I/O.
+
+A bucket records only the deletions of single objects. The deletion of a cluster is recognized by its anchors, which are
+objects that nothing else deletes. It lasts until an anchor is written again, so it includes the second attempt after an
+interruption, and whatever running managers wrote in between.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
+from datetime import UTC, datetime, timedelta
+from posixpath import dirname
+
+from agents.values.backup_layout import META
+from agents.values.object_versions import ObjectVersion
+from etcdmanager.operations.recovery.deleted_state._internal.layout import (
+    ADDONS,
+    BACKUPS,
+    COMPLETED_SPEC,
+    CONFIG,
+    KOPS_ANCHORS,
+    find_backup_directories,
+    is_control_anchor,
+    is_deleted_first,
+    is_key_material,
+)
+from etcdmanager.stored.backups.storage.deleted import find_deletions_of_newest_backup
+
+#: The versions of each key, oldest first.
+History = Mapping[str, Sequence[ObjectVersion]]
+
+NEVER = datetime.max.replace(tzinfo=UTC)
+#: A tool deletes many objects a second, but S3 and Azure report whole seconds.
+_MAX_GAP = timedelta(seconds=1)
+#: The longest pause in a deletion that is known to be in progress.
+_MAX_PAUSE = timedelta(minutes=1)
+_INSTANT = timedelta(microseconds=1)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Deletion:
+    """The period in which a cluster, or only its backups, were deleted."""
+
+    started_at: datetime
+    #: NEVER if the cluster has not been written since.
+    ended_at: datetime
+
+    def includes(self, version: ObjectVersion) -> bool:
+        """Return whether this deletion removed a version."""
+        ended = version.ended_at
+        return version.is_deleted and ended is not None and self.started_at <= ended <= self.ended_at
+
+    def overlaps(self, other: Deletion) -> bool:
+        """Return whether two periods have a moment in common."""
+        return self.started_at <= other.ended_at and other.started_at <= self.ended_at
+
+
+def find_deletions(history: History) -> tuple[Deletion, ...]:
+    """Return the deletions, oldest first."""
+    deleted = sorted((v for versions in history.values() for v in versions if v.is_deleted), key=_get_end)
+    anchors = [version for version in deleted if version.key in KOPS_ANCHORS]
+    of_state = _group(sorted((*anchors, *_find_early_keys(deleted, anchors, history)), key=_get_end), history, deleted)
+    backup_anchors = [
+        *(version for version in deleted if is_control_anchor(version.key)),
+        *find_deletions_of_newest_backup(v for key in history if key.startswith(BACKUPS) for v in history[key]),
+    ]
+    separate = [version for version in backup_anchors if not any(found.includes(version) for found in of_state)]
+    of_backups = _group(sorted(separate, key=_get_end), history, deleted)
+    found = sorted((*of_state, *of_backups), key=lambda deletion: deletion.started_at)
+    return tuple(
+        replace(deletion, ended_at=min(deletion.ended_at, following.started_at - _INSTANT)) if following else deletion
+        for deletion, following in zip(found, [*found[1:], None], strict=False)
+    )
+
+
+def choose_deletion(deletions: Sequence[Deletion], at: datetime | None) -> Deletion | None:
+    """Return the last deletion, or the first one that was not over at `at`, starting at that time."""
+    if at is None:
+        return deletions[-1] if deletions else None
+    begun = [deletion for deletion in deletions if deletion.started_at >= at or deletion.ended_at > at]
+    return Deletion(started_at=at, ended_at=begun[0].ended_at if begun else NEVER)
+
+
+def assume_deletion_times(history: History, creations: Sequence[datetime]) -> History:
+    """Date the deletions that Azure does not record, just after the last write of the cluster that they belong to.
+
+    `creations` are the times at which the name was reused for another cluster, in order.
+    """
+    last_writes: dict[int, datetime] = {}
+    for version in (version for versions in history.values() for version in versions):
+        number = bisect_right(creations, version.written_at)
+        last_writes[number] = max(version.written_at, last_writes.get(number, version.written_at))
+
+    def date(version: ObjectVersion, following: ObjectVersion | None) -> ObjectVersion:
+        if version.is_current or version.ended_at is not None:
+            return version
+        number = bisect_right(creations, version.written_at)
+        if following is not None and bisect_right(creations, following.written_at) == number:
+            return replace(version, ended_at=following.written_at)
+        return replace(version, ended_at=last_writes[number] + _INSTANT, is_deleted=True)
+
+    return {key: list(map(date, versions, [*versions[1:], None])) for key, versions in history.items()}
+
+
+def _find_early_keys(
+    deleted: Sequence[ObjectVersion], anchors: Sequence[ObjectVersion], history: History
+) -> Iterator[ObjectVersion]:
+    """Yield the standard secrets and CAs with which a deletion began, however long it paused or if it stopped there.
+
+    A key that was deleted on its own is followed by a new version of that key or of the spec, before the next anchor.
+    """
+    specs = [version for key in (CONFIG, COMPLETED_SPEC) for version in history.get(key, ())]
+    for version in deleted:
+        if is_key_material(version.key) and is_deleted_first(version.key):
+            end = _get_end(version)
+            until = min((_get_end(anchor) for anchor in anchors if _get_end(anchor) >= end), default=NEVER)
+            if not any(end < other.written_at <= until for other in (*specs, *history[version.key])):
+                yield version
+
+
+def _group(anchors: Iterable[ObjectVersion], history: History, deleted: Sequence[ObjectVersion]) -> list[Deletion]:
+    """Return one deletion for each series of deleted anchors during which none of them was written again."""
+    groups: list[tuple[list[ObjectVersion], datetime]] = []
+    for anchor in anchors:
+        versions = history[anchor.key]
+        later = versions[versions.index(anchor) + 1 :]
+        rewritten_at = later[0].written_at if later else NEVER
+        if anchor.key.endswith(META):  # A backup's name is not used again, although the store is.
+            rewritten_at = _get_end(anchor)
+        # Running managers rewrite their anchors while the deletion is still in progress.
+        is_same = bool(groups) and (
+            _get_end(anchor) <= groups[-1][1]
+            or (anchor.key.startswith(BACKUPS) and _get_end(anchor) - _get_end(groups[-1][0][-1]) <= _MAX_PAUSE)
+        )
+        members, until = groups.pop() if is_same else ([], NEVER)
+        groups.append(([*members, anchor], min(until, rewritten_at)))
+    return [_extend(members, until, deleted) for members, until in groups]
+
+
+def _extend(anchors: Sequence[ObjectVersion], rewritten_at: datetime, deleted: Sequence[ObjectVersion]) -> Deletion:
+    """Return the period of the uninterrupted series of deletions around the anchors."""
+    start = _get_end(anchors[0])
+    end = _get_end(anchors[-1])
+    # In kops' order, nothing that can also be deleted on its own precedes the addons, so the start is exact.
+    first = min((_get_end(anchor) for anchor in anchors if not is_key_material(anchor.key)), default=start)
+    is_ordered = any(v.key.startswith(ADDONS) and start - _MAX_PAUSE <= _get_end(v) <= first for v in deleted)
+    backups = find_backup_directories(version.key for version in deleted)
+    for version in reversed(deleted):
+        is_part = is_deleted_first(version.key) or not is_ordered
+        # Older backups precede the anchors of a backup store. If retention deleted one, it only does so again.
+        gap = _MAX_PAUSE if dirname(version.key) in backups else _MAX_GAP
+        if is_part and timedelta() < start - _get_end(version) <= gap:
+            start = _get_end(version)
+    for version in deleted:
+        if version.written_at < start and timedelta() < _get_end(version) - end <= _MAX_PAUSE:
+            end = _get_end(version)
+    return Deletion(started_at=start, ended_at=max(end, rewritten_at))
+
+
+def _get_end(version: ObjectVersion) -> datetime:
+    return version.ended_at or NEVER

@@ -1,0 +1,124 @@
+"""Describe what a restore keeps, from the prediction of its plan or from its receipt. No I/O."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from etcdmanager.operations.recovery.kubernetes._effects.health import describe_problems
+from etcdmanager.operations.recovery.kubernetes.model import ClusterOutcome, Concern, RestoreImpact
+from etcdmanager.peering._internal.kept import KEEP_STEPS, KeptObjects
+from etcdmanager.stored.control.receipt import RestoreReceipt
+
+#: The summary and the fix for each ID of a `KeptFinding`, starting with those that may need action.
+_MESSAGES = {
+    "records-rewound": (
+        "Objects that are rewound, although they may be a program's record and not a declaration",
+        "if one names a primary or holds a credential, save it first and apply it afterwards",
+    ),
+    "later-versions": (
+        "Later versions that keep running until they are rolled back",
+        "if one may damage the restored objects, scale it to 0 first, or add --exact",
+    ),
+    "pods-altered": (
+        "Pods that stay, although they differ from the backup's or have read settings that are rewound",
+        "afterwards: kubectl rollout restart -n NAMESPACE KIND/NAME",
+    ),
+    "workloads-kept": (
+        "Newer workloads that stay, because they serve for an operator",
+        "delete those that the operator does not remove",
+    ),
+    "runaways-removed": (
+        "Newer objects that are removed, because there are too many",
+        "none is needed, unless it would do harm to run a finished Job again",
+    ),
+    "controllers-stopped": ("Later versions of controllers that are stopped at once", ""),
+    "pods-replaced": ("Newer pods that are replaced, because they do not work", ""),
+    "locks-kept": (
+        "Locks and heartbeats that keep their latest state",
+        "none is needed, unless one also holds a setting that you want to undo",
+    ),
+    "replicas-kept": ("Autoscaled workloads that keep their replicas", ""),
+}
+#: A manager of 0.6.0 rewinds the objects of these findings, or leaves their pods alone.
+_NEED_RECORDS = ("locks-kept", "replicas-kept", "controllers-stopped", "pods-replaced", "records-rewound")
+
+
+def add_prediction(impact: RestoreImpact, kept: KeptObjects, *, can_keep_records: bool) -> RestoreImpact:
+    """Add the expected outcome of keeping objects to a plan."""
+    if not impact.keeps_latest:
+        rewound = (
+            Concern(
+                id="locks-rewound",
+                summary="A DATABASE MAY FAIL OVER BACKWARDS: locks and records of a primary are rewound",
+                objects=one.objects,
+                fix="if a primary has moved since the backup, first switch back to the backup's, or stop the others",
+            )
+            for one in kept.findings
+            if one.id == "locks-kept"
+        )
+        return replace(impact, decisions=tuple(rewound))
+    if kept.failure:
+        return replace(impact, keeps_latest=False, exact_because=kept.failure)
+    if can_keep_records:
+        return replace(impact, edits=kept.edits, survivors=count_survivors(kept), decisions=list_decisions(kept))
+    outdated = Concern(
+        id="managers-outdated",
+        summary="A manager runs 0.6.0, which REWINDS LOCKS, status and autoscaled replicas, and keeps all later pods",
+        objects=tuple(name for one in kept.findings if one.id in _NEED_RECORDS for name in one.objects),
+        fix="upgrade the control plane's agents first, or stop the replicas of databases whose primary has moved",
+    )
+    return replace(impact, edits=kept.edits, decisions=(outdated,))
+
+
+def count_survivors(kept: KeptObjects) -> dict[str, int]:
+    """Return the number of objects that are written on top of the backup, by kind."""
+    return {one.noun: one.count - one.removed for one in kept.counts if one.count > one.removed}
+
+
+def list_decisions(kept: KeptObjects) -> tuple[Concern, ...]:
+    """Return the findings of the rules with their messages."""
+    found = {one.id: one.objects for one in kept.findings}
+    decisions = (
+        Concern(id=name, summary=summary, objects=found[name], fix=fix)
+        for name, (summary, fix) in _MESSAGES.items()
+        if name in found
+    )
+    return (*_describe_step(kept), *decisions)
+
+
+def _describe_step(kept: KeptObjects) -> tuple[Concern, ...]:
+    if not 0 < kept.step < len(KEEP_STEPS):
+        return ()
+    fix = "other pods restart as in an exact restore, so check whether Jobs run again"
+    if kept.step == len(KEEP_STEPS) - 1:
+        fix = "locks, pods and Jobs are rewound as in an exact restore, so check the primary of each database"
+    summary = f"ONLY {KEEP_STEPS[kept.step]} are kept, because {kept.step_because}"
+    return (Concern(id="kept-in-part", summary=summary, fix=fix),)
+
+
+def has_kept_objects(receipt: RestoreReceipt | None) -> bool:
+    """Return False if the restore was exact. `receipt` is None after a restore by upstream."""
+    return receipt is not None and receipt.kept is not None and not receipt.kept.failure
+
+
+def explain_exact_restore(receipt: RestoreReceipt | None, planned: RestoreImpact) -> str:
+    """Return the reason why a restore was exact, or "" if it kept objects or was never meant to."""
+    if receipt is not None and receipt.kept is not None:
+        return receipt.kept.failure
+    if not planned.keeps_latest:
+        return planned.exact_because
+    return "upstream etcd-manager ran it" if receipt is None else "a manager runs release 0.5.0 or earlier"
+
+
+def add_kept_objects(outcome: ClusterOutcome, kept: KeptObjects | None) -> ClusterOutcome:
+    """Add the volumes that the leader protected, and the kinds to which it could not apply their rules."""
+    if kept is None:
+        return outcome
+    doubt = f"{', '.join(kept.opaque)}; the leader could not decrypt them, so deleted ones may need undelete or --exact"
+    unfinished = tuple(one for one in list_decisions(kept) if one.id in {"pods-altered", "workloads-kept"})
+    return replace(
+        outcome,
+        problems=outcome.problems + _describe_step(kept) + describe_problems({"jobs-suspended": kept.suspended}),
+        notes=outcome.notes + describe_problems({"volumes-retained": kept.retained}) + unfinished,
+        not_checked=(*outcome.not_checked, doubt) if kept.opaque else outcome.not_checked,
+    )

@@ -1,0 +1,106 @@
+"""Predict what a restore keeps and what it brings back, with the rules that the leader will apply. Nothing is written.
+
+The rules need the values as etcd stores them. They come from this node's etcd, or else from the backup store.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+
+from agents.errors import AgentError, RefusedError
+from agents.values.etcd_quota import effective_quota_bytes
+from agents.values.timestamps import format_second
+from etcdmanager.config.spec import ManagerConfig
+from etcdmanager.daemon.member.operations._keep.latest_state import read_recorded_history
+from etcdmanager.object_history.timeline.timeline import KeyState, Timeline, TimelinePoint
+from etcdmanager.operations.recovery.kubernetes._reading.attempt import Attempt
+from etcdmanager.operations.recovery.kubernetes._reading.readers import allow_for_download, make_cipher, open_recorded
+from etcdmanager.operations.target.node_config import load_config_for_target
+from etcdmanager.operations.target.target import Target
+from etcdmanager.peering._internal.kept import KeptObjects
+from etcdmanager.stored.backups._facts.comparison import History, compare, is_same_cluster, list_returned
+from etcdmanager.stored.backups._facts.kinds import PODS, RECORDS
+from etcdmanager.stored.backups._facts.merge import Room, merge
+from etcdmanager.stored.backups._facts.objects import HeaderCache, Side
+from etcdmanager.stored.backups._facts.sources import EtcdSource, FileSource, Source
+
+_FIRST_RESPONSE_TIMEOUT = timedelta(seconds=3)
+#: The leader searches the history for longer, so it may know more about deleted objects than the plan does.
+_HISTORY_SECONDS = 3.0
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Preview:
+    """The expected outcome of a restore."""
+
+    #: The keys of the declarations that were deleted since the backup.
+    returned: tuple[bytes, ...] = ()
+    #: For an exact restore, this shows the locks that it rewinds.
+    kept: KeptObjects = KeptObjects()  # noqa: RUF009 - frozen
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Previewer:
+    """Compares an open backup with a later state. Its methods block."""
+
+    target: Target
+    backup: KeyState
+    scratch: Path
+    keeps_latest: bool
+
+    def compare_with_cluster(self) -> Preview:
+        """Compare with the running cluster, or else with its last recorded state."""
+        config = load_config_for_target(self.target)
+        quota_bytes = effective_quota_bytes(config.etcd_environment) if config else 0
+        if config is not None:
+            with suppress(AgentError):
+                return asyncio.run(self._compare_with_local_etcd(config, quota_bytes))
+        return self.compare_with(Timeline(self.target.backups).resolve("latest", now=datetime.now(UTC)), quota_bytes)
+
+    def compare_with(self, point: TimelinePoint, quota_bytes: int = 0) -> Preview:
+        """Compare with a state in the backup store."""
+        deadline = allow_for_download(self.target, point.backup)
+        with open_recorded(self.target, point, scratch=self.scratch, deadline=deadline) as state:
+            source = f"the state recorded at {format_second(point.time)}"
+            return self._compare(FileSource(state), state.revision, source, quota_bytes)
+
+    async def _compare_with_local_etcd(self, config: ManagerConfig, quota_bytes: int) -> Preview:
+        from etcdmanager.operations.target.etcd_clients import EtcdClientFactory
+
+        async with EtcdClientFactory(config).local_client() as client:
+            revision = await client.read_revision(deadline=_FIRST_RESPONSE_TIMEOUT)
+            latest = await EtcdSource.open(client, revision)
+            return await asyncio.to_thread(self._compare, latest, revision, "the running cluster", quota_bytes)
+
+    def _compare(self, values: Source, revision: int, source: str, quota_bytes: int) -> Preview:
+        cipher = make_cipher(self.target)
+        headers: HeaderCache = {}
+        backup = Side(FileSource(self.backup), cipher, headers)
+        latest = Side(values, cipher, headers)
+        if revision <= self.backup.revision or not is_same_cluster(backup, latest):
+            return Preview(kept=KeptObjects(source=source))
+        now = datetime.now(UTC)
+        states = compare(backup, latest, step=PODS, now=now)
+        preview = Preview(returned=list_returned(states.backup, states.latest))
+        del states
+        if not self.keeps_latest:
+            locks = merge(backup, latest, read_history=lambda _: {}, room=Room(), now=now, first_step=RECORDS)
+            return replace(preview, kept=locks.summary)
+
+        def read_history(keys: set[bytes]) -> History:
+            backups = self.target.backups
+            search = Attempt(lambda: read_recorded_history(backups, keys, after=self.backup.revision, until=revision))
+            return search.wait(time.monotonic() + _HISTORY_SECONDS) or {}
+
+        size_bytes = sum(map(self.backup.stored_bytes, backup.source.revisions))
+        room = Room(quota_bytes=quota_bytes, size_bytes=size_bytes, in_use_bytes=size_bytes)
+        try:
+            kept = merge(backup, latest, read_history=read_history, room=room, now=now).summary
+        except RefusedError as error:
+            return replace(preview, kept=KeptObjects(failure=str(error)))
+        return replace(preview, kept=replace(kept, source=source))

@@ -1,0 +1,36 @@
+"""Log the warnings about this machine's settings, which a command may read several times."""
+
+from __future__ import annotations
+
+import logging
+import threading
+from collections.abc import Iterable, Mapping
+
+from etcdmanager.operations.target.selection import KEY_FILE_VARIABLE, STORE_VARIABLE
+
+log = logging.getLogger(__name__)
+
+_COMMAND_VARIABLES = (STORE_VARIABLE, KEY_FILE_VARIABLE, "ETCD_MANAGER_REQUIRE_ENCRYPTION")
+_logged: set[tuple[str, str]] = set()
+_lock = threading.Lock()
+
+
+def log_misspelled_variables(environment: Mapping[str, str]) -> None:
+    """Log each variable in a command's environment that is a misspelling of one that commands read."""
+    names = [name for name in environment if name.upper().startswith("ETCD")]
+    if not names:
+        return
+    from etcdmanager.config._internal.ignored_settings import check_variable_names
+    from etcdmanager.config.flags import _BY_VARIABLE, TUNABLES
+
+    warnings = check_variable_names(names, (*TUNABLES, *_BY_VARIABLE), where="environment")
+    log_once("", (str(item) for item in warnings if any(name in item.advice for name in _COMMAND_VARIABLES)))
+
+
+def log_once(path: str, warnings: Iterable[str]) -> None:
+    """Log each warning about a file, unless this process has already logged it."""
+    with _lock:
+        for warning in warnings:
+            if (path, warning) not in _logged:
+                _logged.add((path, warning))
+                log.warning("%s", warning)

@@ -1,0 +1,1 @@
+"""Measure and judge the health of an etcd member."""

@@ -1,0 +1,1 @@
+"""Recognize and unpack the files of other backup tools."""

@@ -1,0 +1,1 @@
+"""Stream a snapshot into a store."""

@@ -1,0 +1,1 @@
+"""Receive changes from etcd, and check that they continue a chain."""

@@ -1,0 +1,1 @@
+"""The checks that refuse a plan, or warn about it."""

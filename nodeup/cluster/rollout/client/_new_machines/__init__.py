@@ -1,0 +1,1 @@
+"""Check what a new machine of each group would boot with."""

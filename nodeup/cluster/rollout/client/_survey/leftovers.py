@@ -1,0 +1,59 @@
+"""Report the nodes that have their configuration, but that the last rollout left unhealthy or half done."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+
+from agents.kube.api import KubeApi
+from nodeup.cluster.rollout.client._nodes.node_metadata import apply_node_metadata
+from nodeup.cluster.rollout.client._nodes.scheduling import NodeMarks
+from nodeup.cluster.rollout.client.selection import SkippedNodes
+from nodeup.cluster.rollout.coordinator.aftermath import find_damage
+from nodeup.cluster.rollout.objects.nodes import ClusterNode, has_configuration
+from nodeup.cluster.rollout.objects.record import IGNORED_SETTING, NodeMetadata, Rollout, RolloutPhase
+
+_FIX = "if that change is the cause, restore the previous spec and roll it out; otherwise repair the damage"
+
+
+def find_leftovers(
+    api: KubeApi, previous: Rollout | None, nodes: Sequence[ClusterNode], marks: Mapping[str, NodeMarks]
+) -> Iterator[SkippedNodes]:
+    """Yield what `previous` left on `nodes`, which the new rollout does not update."""
+    if previous is None or previous.phase is RolloutPhase.COMPLETE or not previous.health.changed:
+        return
+    damage = find_damage(api, previous, nodes)
+    if damage.workloads and (kept := tuple(node.name for node in nodes if node.name in previous.health.changed)):
+        yield SkippedNodes(
+            nodes=kept, reason=f"since rollout {previous.id} changed them, {damage.workloads[0]}", fix=_FIX
+        )
+    for name, problems in damage.nodes.items():
+        yield SkippedNodes(
+            nodes=(name,),
+            reason=f"the node has been unhealthy since rollout {previous.id} changed it: {', '.join(problems)}",
+            fix=_FIX,
+        )
+    for group in previous.groups:
+        updated = (node.name for node in nodes if node.group == group.name and has_configuration(node, group, previous))
+        changed = (name for name in updated if name in previous.health.changed and name in marks)
+        if names := tuple(name for name in changed if _lacks(marks[name], group.node_metadata)):
+            yield SkippedNodes(
+                nodes=names,
+                reason=f"rollout {previous.id} ended before it applied the labels and taints of group {group.name}",
+                fix="set them with kubectl label and kubectl taint",
+            )
+
+
+def find_ignored_settings(previous: Rollout, nodes: Sequence[ClusterNode]) -> Iterator[SkippedNodes]:
+    """Yield the settings that `nodes` ignored in `previous`, so that a retry does not turn that into a success."""
+    names = tuple(node.name for node in nodes if node.applied and node.applied.rollout == previous.id)
+    fix = "correct the spec, or install agents that support the setting with --agents URL"
+    return (
+        SkippedNodes(nodes=names, reason=line, fix=fix)
+        for line in previous.left_out
+        if names and IGNORED_SETTING in line
+    )
+
+
+def _lacks(marks: NodeMarks, metadata: NodeMetadata) -> bool:
+    wanted = apply_node_metadata(marks, metadata)
+    return (wanted.labels, set(wanted.taints)) != (marks.labels, set(marks.taints))

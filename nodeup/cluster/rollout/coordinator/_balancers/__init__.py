@@ -1,0 +1,1 @@
+"""Take nodes out of their load balancers, and put them back."""

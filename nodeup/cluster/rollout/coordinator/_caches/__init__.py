@@ -1,0 +1,1 @@
+"""Indexes of the cluster's Nodes and pods, which watches keep current."""

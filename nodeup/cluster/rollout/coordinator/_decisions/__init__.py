@@ -1,0 +1,1 @@
+"""Decide the next record of a rollout, and what follows from it. No I/O. Start with `decide`."""

@@ -1,0 +1,1 @@
+"""Act on the record of a rollout. Start with `reconciler`."""

@@ -1,0 +1,1 @@
+"""The journal of a trial, and the step that follows from it."""

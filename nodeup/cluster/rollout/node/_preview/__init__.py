@@ -1,0 +1,1 @@
+"""Report what a configuration would change on this node. Start with `run`."""

@@ -1,0 +1,1 @@
+"""Rotate the key with which the API servers encrypt objects. Start with `config`."""

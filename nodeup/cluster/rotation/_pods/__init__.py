@@ -1,0 +1,1 @@
+"""Find and restart the pods that still use an old CA or token."""

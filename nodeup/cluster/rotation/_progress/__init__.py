@@ -1,0 +1,1 @@
+"""Find out how far a rotation has come, and what it does next."""

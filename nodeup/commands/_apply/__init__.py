@@ -1,0 +1,1 @@
+"""The implementation of `nodeup apply`. Start with `steps`."""

@@ -1,0 +1,1 @@
+"""The implementation of `nodeup rollout`. Start with `start` or `control`."""

@@ -1,0 +1,1 @@
+"""The implementation of `nodeup rotate`. Start with `keys`."""

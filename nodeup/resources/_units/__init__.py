@@ -1,0 +1,1 @@
+"""Start and stop systemd units, and remember the inputs with which they run."""

@@ -1,0 +1,1 @@
+"""Format and mount a node's additional volumes."""
