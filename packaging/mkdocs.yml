@@ -19,12 +19,10 @@ nav:
   - Incidents: docs/incidents.md
   - All pages: docs/README.md
   - Getting started:
-      - docs/getting-started/preflight.md
-      - docs/getting-started/undelete.md
-      - docs/getting-started/aws.md
       - docs/getting-started/installing.md
       - docs/getting-started/switch.md
       - docs/getting-started/migration.md
+      - docs/getting-started/undelete.md
       - docs/getting-started/plain-etcd.md
       - docs/getting-started/record.md
   - How-to guides:
@@ -41,6 +39,7 @@ nav:
       - docs/how-to/rollouts.md
       - docs/how-to/reboots.md
       - docs/how-to/undo-upgrade.md
+      - docs/how-to/upgrade-agents.md
       - docs/how-to/upgrade-kops.md
       - docs/how-to/rotation.md
       - docs/how-to/remove-nodes.md
@@ -51,9 +50,6 @@ nav:
       - docs/reference/rollouts.md
       - docs/reference/rotation.md
       - docs/reference/node-removal.md
-      - docs/reference/base-url.md
-      - docs/reference/migration.md
-      - docs/reference/releases.md
       - docs/reference/protokube.md
       - docs/reference/etcd-manager.md
       - docs/reference/undelete.md
@@ -74,7 +70,6 @@ nav:
       - docs/design/failure-scenarios.md
       - docs/design/testing.md
       - docs/design/invariants.md
-      - docs/design/restore-walkthrough.md
       - Decisions:
           - docs/design/decisions/0001-record-decisions.md
           - docs/design/decisions/0002-dependencies.md

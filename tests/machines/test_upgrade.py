@@ -1,6 +1,6 @@
 """Upgrade machines from the released version to the current one and back, following the installation guide.
 
-The commands come from docs/getting-started/installing.md. etcd, containerd and a control plane's kubelet must not
+The commands come from docs/how-to/upgrade-agents.md. etcd, containerd and a control plane's kubelet must not
 restart, and each version must read the data that the other wrote.
 """
 
@@ -63,8 +63,8 @@ def list_backups(machine: Machine) -> dict[str, str]:
 
 
 def run_documented_commands(machine: Machine, heading: str) -> None:
-    """Run the installation guide's commands below a heading. On workers, skip the commands that wait for etcd."""
-    script = commands("getting-started/installing.md", heading)
+    """Run the upgrade guide's commands below a heading. On workers, skip the commands that wait for etcd."""
+    script = commands("how-to/upgrade-agents.md", heading)
     if machine.run("pgrep -x etcd", check=False).returncode:
         script = script.partition("\nuntil ")[0]
     print(machine.run(script, timeout=900).stdout)
@@ -96,7 +96,7 @@ def test_control_plane_upgrades_from_earlier_release_and_downgrades_again(
     light.site.serve(executable)
     pids_before = list_running_pids(machine)
 
-    run_documented_commands(machine, "Upgrading")
+    run_documented_commands(machine, "Upgrade by hand")
 
     wait_for_managers(machine)
     assert find_restarted(pids_before, list_running_pids(machine)) == set(UNITS)
@@ -141,7 +141,7 @@ def test_worker_upgrades_from_earlier_release_and_downgrades_again(released: Pat
         pids_before = list_running_pids(machine)
         worker.site.serve(executable)
 
-        run_documented_commands(machine, "Upgrading")
+        run_documented_commands(machine, "Upgrade by hand")
 
         # On bare metal, the current version routes a worker's API traffic through protokube, so the kubelet restarts.
         # The spare is socket-activated, so whether it runs depends on when the first connection arrives.

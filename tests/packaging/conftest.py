@@ -37,7 +37,7 @@ def release(tmp_path_factory: pytest.TempPathFactory, kops_files: Path, release_
     out = tmp_path_factory.mktemp("release")
     (line,) = re.findall(
         r"^    (make release RELEASE=out KOPS=\S+)$",
-        (ROOT / "docs/reference/base-url.md").read_text(),
+        (ROOT / "docs/getting-started/installing.md").read_text(),
         re.MULTILINE,
     )
     variables = (f"RELEASE={out}", f"KOPS={kops_files}", f"SIGNING_KEY={release_keys.private}")

@@ -1,4 +1,4 @@
-"""Paste the commands of docs/getting-started/installing.md into a shell that continues after errors, as an operator's.
+"""Paste the commands that verify and upgrade a release into a shell that continues after errors, as an operator's.
 
 tests/machines/test_upgrade.py runs the same upgrade with real agents.
 """
@@ -22,9 +22,9 @@ def paste(script, directory):
     return subprocess.run(["sh", "-c", script], cwd=directory, capture_output=True, text=True, check=False, timeout=60)
 
 
-def read_block(heading, first, end):
+def read_block(page, heading, first, end):
     """Return the commands below a heading, from the one that starts with `first` up to the text `end`."""
-    script = commands("getting-started/installing.md", heading)
+    script = commands(page, heading)
     return script[script.index(f"\n{first}") :].partition(end)[0]
 
 
@@ -41,7 +41,8 @@ class Node:
         self.download.write_bytes(lzma.compress(self.new))
 
     def run(self, heading):
-        script = read_block(heading, "cd ", "\nuntil ").replace(SITE, self.download.parent.as_uri())
+        block = read_block("how-to/upgrade-agents.md", heading, "cd ", "\nuntil ")
+        script = block.replace(SITE, self.download.parent.as_uri())
         return paste(script.replace("/opt/kops/bin", ".").replace("systemctl", "echo"), self.bin)
 
     def read_executable(self):
@@ -53,7 +54,7 @@ def test_rollback_restores_previous_version_after_upgrade_was_repeated(tmp_path,
     node = Node(tmp_path, plan_code=plan_code)
 
     for _ in range(2):
-        assert RESTARTED in node.run("Upgrading").stdout
+        assert RESTARTED in node.run("Upgrade by hand").stdout
         assert node.read_executable() == node.new
 
     assert RESTARTED in node.run("Roll back to the previous version").stdout
@@ -64,7 +65,7 @@ def test_rollback_restores_previous_version_after_upgrade_was_repeated(tmp_path,
 def test_upgrade_keeps_installed_nodeup_if_new_one_cannot_plan(tmp_path, plan_code):
     node = Node(tmp_path, plan_code=plan_code)
 
-    done = node.run("Upgrading")
+    done = node.run("Upgrade by hand")
 
     assert (node.read_executable(), done.returncode, RESTARTED in done.stdout) == (OLD, 1, False)
 
@@ -73,7 +74,7 @@ def test_upgrade_fails_if_download_is_truncated(tmp_path):
     node = Node(tmp_path, plan_code=0)
     node.download.write_bytes(node.download.read_bytes()[:30])
 
-    done = node.run("Upgrading")
+    done = node.run("Upgrade by hand")
 
     assert (node.read_executable(), done.returncode, RESTARTED in done.stdout) == (OLD, 1, False)
 
@@ -88,7 +89,7 @@ def test_verification_fails_if_executable_is_not_where_the_checksums_list_it(tmp
     keys = write_keys(tmp_path)
     release = write_signed_release(tmp_path / "release", keys, {"amd64": b"signed"})
     shutil.copy(keys.public, release / "release.pub")
-    script = read_block("Sign and verify a release", "base64 ", "\n\n")
+    script = read_block("getting-started/installing.md", "Sign and verify a release", "base64 ", "\n\n")
     assert paste(script, release).returncode == 0
 
     shutil.rmtree(release / "linux")
