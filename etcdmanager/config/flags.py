@@ -10,7 +10,7 @@ One table, `FLAGS`, defines the settings for all of these sources. The YAML file
 
 Every flag also has an environment variable (`etcdmanager.config.variables`). From highest to lowest, the precedence is
 the command line, the variables in `--env-file`, the YAML file's `env`, the YAML file's `flags`, and the process's
-environment.
+environment. The exceptions are the `FALLBACK_VARIABLES`, which never override the file's `flags`.
 
 This module does no I/O. The caller reads the files.
 """

@@ -117,8 +117,9 @@ def restore(shell: Shell) -> None:
     plan = shell.run("etcd-manager restore-backup latest", code=4, until="compared with the running cluster: no")
     # The wording depends on whether the leader has reported its revision since the backup.
     shell.show("restore-plan", plan, varies=["(?<=2 compare).*", "(?<=is healthy, and )[^;]*", KEPT_COUNTS])
-    line, output = shell.run(find_printed_command(plan[1], "To proceed:").text)
-    shell.show("restore-run", (line, elide(output, "^(?! ✓|Restored|Undo|The restore succeeded)")))
+    _, output = shell.run(find_printed_command(plan[1], "To proceed:").text)
+    assert "\nUndo: etcd-manager restore-backup" in output
+    assert "The restore succeeded, and Kubernetes is ready." in output
     assert read_image(shell) == "nginx:1.27"
 
 

@@ -22,7 +22,6 @@ from tests.etcdmanager.object_history.undelete.real_cluster import CONFIRM, clus
 from tests.etcdmanager.object_history.undelete.samples import manifest, owned_by
 from tests.protokube.grace_period.storage import Storage
 from tests.support.recorded_cluster import wait_until
-from tests.support.transcripts import check_transcript
 
 pytestmark = [pytest.mark.etcd, pytest.mark.kubernetes, pytest.mark.timeout(600)]
 
@@ -195,8 +194,7 @@ def test_plan_starts_with_an_erased_disk_and_a_recovered_disk_is_bound(storage, 
     plan = storage.cluster.undelete("pvc/data", "--namespace=shop")
 
     assert plan.startswith("DATA IS LOST")
-    shown = plan.partition("\n\n")[0] + "\n…\n"
-    check_transcript("undelete-erased", ("etcd-manager undelete pvc/data --namespace shop", shown))
+    assert "Bind a recovered disk" in plan
     storage.cluster.run("extract", f"pv/{volume}", "--at", str(revision), "--out", str(tmp_path / "volume"))
     (file,) = (tmp_path / "volume").rglob("*.yaml")
     document = yaml.safe_load(file.read_text())

@@ -1,6 +1,7 @@
 """Rules for members that run but make no progress, typically because their disk hangs. No I/O.
 
 Such a member no longer counts toward the quorum. It is never removed for that reason, because it still has its data.
+Moving the raft leadership away from it fails if etcd's log file is on the hung disk and its write-ahead log is not.
 """
 
 from __future__ import annotations
