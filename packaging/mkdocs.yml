@@ -49,8 +49,6 @@ nav:
       - docs/reference/nodeup.md
       - docs/reference/node-settings.md
       - docs/reference/rollouts.md
-      - docs/reference/rotation.md
-      - docs/reference/node-removal.md
       - docs/reference/base-url.md
       - docs/reference/migration.md
       - docs/reference/releases.md

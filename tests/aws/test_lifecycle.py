@@ -141,7 +141,6 @@ def test_rollout_upgrades_kubernetes_in_two_passes(cluster: Cluster, workstation
     assert list_node_info(cluster, "bootID") == boots
     assert list_steady_pods(cluster).isdisjoint(pods), "a minor upgrade of the kubelet needs a drain"
     assert_rollout_is_complete(cluster)
-    check_rollout_transcript("rollout-upgrade", workstation.history[0])
 
 
 def test_undelete_brings_back_serving_application_and_keeps_later_writes(

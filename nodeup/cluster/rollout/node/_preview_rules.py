@@ -1,6 +1,6 @@
 """Decide whether a change of configuration needs a drain, a reboot or a new machine. No I/O.
 
-Every changed setting needs a drain unless `_preview_known_settings` lists it. docs/reference/nodeup.md summarizes
+Every changed setting needs a drain unless `_preview_known_settings` lists it. docs/reference/rollouts.md summarizes
 the rules for operators.
 """
 
