@@ -48,8 +48,6 @@ nav:
       - docs/reference/nodeup.md
       - docs/reference/node-settings.md
       - docs/reference/rollouts.md
-      - docs/reference/rotation.md
-      - docs/reference/node-removal.md
       - docs/reference/protokube.md
       - docs/reference/etcd-manager.md
       - docs/reference/undelete.md
