@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import base64
 import binascii
+import errno
 import logging
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
@@ -32,6 +33,7 @@ from agents.errors import (
     VerificationError,
     none_on_error,
 )
+from agents.host.user_files import read_user_file
 from agents.pki.keypair import is_matching_key
 from agents.pki.keyset import Keyset
 from agents.secret import Secret
@@ -392,14 +394,15 @@ def read_size_limited(path: Path) -> bytes:
         SpecError: If the file is too large to be a configuration.
         OSError: If the file cannot be read.
     """
-    with path.open("rb") as file:
-        content = file.read(MAX_CONFIG_BYTES + 1)
-    if len(content) > MAX_CONFIG_BYTES:
+    try:
+        return read_user_file(path, max_bytes=MAX_CONFIG_BYTES)
+    except OSError as error:
+        if error.errno != errno.EMSGSIZE:
+            raise
         raise SpecError(
             f"{path} is larger than {MAX_CONFIG_BYTES >> 20} MiB, which is too large for a configuration file",
             hint="check that the path is correct",
-        )
-    return content
+        ) from error
 
 
 def read_boot_config_bytes(conf: str, environment: Mapping[str, str]) -> bytes:
@@ -411,10 +414,10 @@ def read_boot_config_bytes(conf: str, environment: Mapping[str, str]) -> bytes:
         if value is None:
             raise NotFoundError(f"{conf}: not found in the instance metadata")
         return value.encode()
-    if "://" in conf:
+    if "://" in conf and not conf.startswith("file:///"):
         return _read_blob(conf, environment)
     try:
-        return read_size_limited(Path(conf))
+        return read_size_limited(Path(conf.removeprefix("file://")))
     except FileNotFoundError as error:
         raise NotFoundError(f"boot configuration {conf} does not exist; specify its location with --conf") from error
     except PermissionError as error:

@@ -13,12 +13,14 @@ from typing import Any, assert_never
 from botocore import credentials, exceptions, tokens, utils
 from botocore.parsers import ResponseParserError
 
+from agents._user_input.home import expand_home
 from agents.clouds._aws_session import ConfiguredSession
 from agents.clouds.aws_config import AwsConfig
 from agents.clouds.aws_identity import AssumedRole, AwsIdentity, AwsKeys, ContainerRole, Role, SsoRole, WebIdentity
 from agents.clouds.login import make_login_error
 from agents.codec.documents import dump_json
 from agents.errors import AgentError, TransientError
+from agents.host.user_files import read_user_file
 from agents.net.ca_bundle import get_certificate_hint
 
 #: The shortest session that STS issues.
@@ -109,7 +111,7 @@ def _assume_role_with_token(role: WebIdentity, config: AwsConfig) -> AwsKeys:
         raise make_login_error("AWS_WEB_IDENTITY_TOKEN_FILE is set without a role", "set AWS_ROLE_ARN")
     fetcher = credentials.AssumeRoleWithWebIdentityCredentialFetcher(
         ConfiguredSession(config).create_client,
-        utils.FileWebIdentityTokenLoader(role.token_file),
+        lambda: read_user_file(Path(expand_home(role.token_file))).decode(),
         role.role_arn,
         extra_args={"RoleSessionName": role.session_name},
     )
@@ -117,7 +119,7 @@ def _assume_role_with_token(role: WebIdentity, config: AwsConfig) -> AwsKeys:
 
 
 def _fetch_container_keys(role: ContainerRole) -> AwsKeys:
-    token = Path(role.token_file).read_text().strip() if role.token_file else role.token
+    token = read_user_file(Path(role.token_file)).decode().strip() if role.token_file else role.token
     response = utils.ContainerMetadataFetcher().retrieve_full_uri(role.url, {"Authorization": token} if token else None)
     expiry = response.get("Expiration")
     return AwsKeys(

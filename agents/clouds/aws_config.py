@@ -17,6 +17,7 @@ from functools import cache
 from pathlib import Path
 
 from agents.errors import AccessError, SpecError, TransientError
+from agents.host.user_files import read_user_file
 
 log = logging.getLogger(__name__)
 
@@ -99,9 +100,11 @@ class AwsConfig:
 
         bundle = f"{path}, which AWS_CA_BUNDLE or the AWS profile's ca_bundle names"
         try:
-            content = Path(path).expanduser().read_bytes()
+            content = read_user_file(Path(path).expanduser())
         except (OSError, RuntimeError) as error:
-            raise SpecError(f"cannot read {bundle}", code=INVALID_SETTING) from error
+            raise SpecError(
+                f"cannot read {bundle}: {getattr(error, 'strerror', error)}", code=INVALID_SETTING
+            ) from error
         if not (copy := copy_valid_certificates(content)):
             raise SpecError(f"found no valid PEM certificate in {bundle}", code=INVALID_SETTING)
         return copy
@@ -186,7 +189,7 @@ def _read_config(environment: Mapping[str, str], home: str) -> AwsConfig:
 
 def _read_text(path: str) -> str:
     try:
-        return Path(path).expanduser().read_text(encoding="utf-8-sig", errors="replace") if path else ""
+        return read_user_file(Path(path).expanduser()).decode("utf-8-sig", errors="replace") if path else ""
     except (OSError, RuntimeError):
         return ""
 

@@ -20,6 +20,7 @@ from agents.clouds.aws_identity import AwsIdentity, AwsKeys, ConsoleLogin, Crede
 from agents.clouds.login import RenewedCredential, make_login_error, run_credential_program
 from agents.codec.documents import parse_json
 from agents.errors import AccessError, AgentError, TransientError
+from agents.host.user_files import read_user_file
 
 #: The same as botocore's timeout for the metadata service.
 _METADATA_CONNECT_SECONDS = 1
@@ -141,7 +142,7 @@ def _read_login_cache(login: ConsoleLogin, config: AwsConfig) -> AwsKeys | None:
     directory = config.get_variable("AWS_LOGIN_CACHE_DIRECTORY") or f"{config.home}/.aws/login/cache"
     path = Path(directory, f"{hashlib.sha256(login.session.encode()).hexdigest()}.json")
     try:
-        keys = _parse_keys(_lowercase_keys(parse_json(path.read_text())["accessToken"]), expiry_field="expiresat")
+        keys = _parse_keys(_lowercase_keys(parse_json(read_user_file(path))["accessToken"]), expiry_field="expiresat")
     except (OSError, ValueError, KeyError, TypeError, AttributeError):
         return None
     return keys if keys.expires is not None and keys.expires - datetime.now(UTC) > _LOGIN_RENEWAL else None

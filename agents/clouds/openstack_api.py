@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from enum import Enum
 from typing import Any
 
+from agents._user_input.library_files import refuse_oversized_files
 from agents.clouds.keystone import build_token_request, find_catalog_endpoint, get_identity_url
 from agents.clouds.rest import RestApi, RestRequest
 from agents.codec.documents import parse_json
@@ -83,5 +84,6 @@ class OpenStackApi:
 
     def _build_rest_client(self, name: str, url: str) -> RestApi:
         insecure = self._environment.get("KOPS_OS_TLS_INSECURE_SKIP_VERIFY", "").casefold() in _TRUE_VALUES
+        refuse_oversized_files(self._environment)
         trust = False if insecure else self._environment.get("OS_CACERT") or None
         return RestApi(name, url, self._environment, header="X-Auth-Token", scheme="", trust=trust)

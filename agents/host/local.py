@@ -14,12 +14,14 @@ from contextlib import contextmanager
 from datetime import timedelta
 from pathlib import Path
 
+from agents.codec.limits import MAX_DOCUMENT_BYTES
 from agents.errors import ConflictError, NotFoundError
 from agents.host import atomic
 from agents.host.command import run_command
 from agents.host.directory_lock import lock_directory
 from agents.host.os_errors import convert_os_error, translate_os_errors
 from agents.host.protocol import CommandResult, FileKind, FileStat
+from agents.host.user_files import read_user_file
 
 #: Timeout for acquiring a directory lock. A process holds the lock only to write a file or two, so a longer wait means
 #: that the process is stuck.
@@ -43,9 +45,11 @@ class LocalHost:
             raise convert_os_error(error, wanted="stat", path=path) from error
 
     def read(self, path: str) -> bytes:
-        """Return a file's content."""
+        """Return a file's content. Use `read_chunks` for a file that may be larger than a document."""
+        # The kernel's tables grow with the machine, for example to 100,000 mounts.
+        max_bytes = MAX_DOCUMENT_BYTES * (16 if path.startswith("/proc/") else 1)
         with translate_os_errors("read", path):
-            return Path(path).read_bytes()
+            return read_user_file(Path(path), max_bytes=max_bytes)
 
     def list(self, path: str) -> tuple[str, ...]:
         """Return the names in a directory, sorted."""

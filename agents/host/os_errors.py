@@ -55,6 +55,8 @@ def convert_os_error(error: OSError, *, wanted: str, path: str) -> AgentError:
     The `wanted` argument names the failed operation with a verb, such as "write" or "start".
     """
     number = error.errno or 0
+    if number == errno.EMSGSIZE:  # From `read_user_file`, whose text names the limit.
+        return SpecError(f"cannot {wanted} {path}: {error.strerror}", hint="check that the path is correct")
     kind = next((kind for kind, numbers in _ERRNOS_BY_ERROR_CLASS if number in numbers), AgentError)
     reason = os.strerror(number) if number else str(error)
     return kind(

@@ -16,6 +16,8 @@ from functools import lru_cache
 from pathlib import Path
 from stat import S_ISREG
 
+from agents.host.user_files import read_user_file
+
 #: Only the first readable bundle counts.
 _BUNDLES = (
     "/etc/ssl/certs/ca-certificates.crt",
@@ -77,6 +79,6 @@ def _read_roots(bundle: str, paths: tuple[str, ...], _version: int) -> SystemRoo
     origins: dict[bytes, str] = {}
     for path in paths:
         with suppress(OSError):
-            for block in split_certificates(Path(path).read_bytes()):
+            for block in split_certificates(read_user_file(Path(path))):
                 origins.setdefault(block, path)
     return SystemRoots(pem=b"".join(origins), unbundled=tuple(pem for pem, path in origins.items() if path != bundle))

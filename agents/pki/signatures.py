@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING
 
 from agents.errors import SpecError, VerificationError
 from agents.host.os_errors import translate_os_errors
+from agents.host.user_files import read_user_file
 from agents.values._counts import count_of
 
 if TYPE_CHECKING:
@@ -172,8 +173,8 @@ def _read_key_file(path: str, kind: str) -> bytes:
     if "-----" in path or "\n" in path:
         # The error for a missing file would print the key.
         raise SpecError(f"expected the name of the {kind} file, but got the key itself", code="usage")
-    with translate_os_errors(f"read the {kind}", path), Path(path).open("rb") as file:
-        content = _strip_byte_order_mark(file.read(MAX_SIGNATURE_BYTES))
+    with translate_os_errors(f"read the {kind}", path):
+        content = _strip_byte_order_mark(read_user_file(Path(path))[:MAX_SIGNATURE_BYTES])
     # A key that was copied from a web page or a YAML file may be indented.
     return b"\n".join(line.strip() for line in content.splitlines()) if _list_pem_labels(content) else content
 

@@ -9,6 +9,7 @@ from urllib.parse import urlencode
 
 from agents.codec.documents import parse_json
 from agents.errors import AccessError
+from agents.host.user_files import read_user_file
 from agents.net.proxies import ProxySettings
 from agents.secret import Secret
 from agents.stores.http_request import send_store_request
@@ -27,7 +28,7 @@ def fetch_application_token(
     try:
         if path := credentials.get("federated_token_file"):
             form["client_assertion_type"] = "urn:ietf:params:oauth:client-assertion-type:jwt-bearer"
-            form["client_assertion"] = Path(path).read_text().strip()
+            form["client_assertion"] = read_user_file(Path(path)).decode().strip()
         else:
             form["client_secret"] = credentials["client_secret"]
         response = send_store_request(

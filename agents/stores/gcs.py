@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from agents.codec.documents import parse_json
+from agents.host.user_files import read_user_file
 from agents.net.proxies import ProxySettings
 from agents.stores._bucket_clients import BucketClients
 from agents.stores._client_options import build_retry_options, build_service_options
@@ -80,7 +81,7 @@ def _find_credentials_file(environment: Mapping[str, str]) -> str:
 
 def _needs_gcloud(credentials_file: str) -> bool:
     try:
-        return parse_json(Path(credentials_file).read_bytes())["type"] in _GCLOUD_ONLY_TYPES
+        return parse_json(read_user_file(Path(credentials_file)))["type"] in _GCLOUD_ONLY_TYPES
     except (OSError, ValueError, KeyError, TypeError):
         return False
 

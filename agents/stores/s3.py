@@ -18,6 +18,7 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from agents.host.user_files import read_user_file
 from agents.stores._bucket_clients import BucketClients
 from agents.stores._client_options import CONNECT_TIMEOUT, build_retry_options, build_service_options
 from agents.stores._s3_credentials import build_credential_options
@@ -186,7 +187,7 @@ def _make_client(
     service = settings.endpoint or build_s3_endpoint(region)
     client_options = build_service_options(service, timeout, settings.proxies)
     if bundle := settings.get_aws_config().find_ca_bundle():
-        client_options["root_certificate"] = Path(bundle).read_bytes()
+        client_options["root_certificate"] = read_user_file(Path(bundle))
     if acl is not None:
         # Extend the read timeout, because no response arrives until the whole object has been sent.
         client_options |= {"default_headers": {"x-amz-acl": acl}, "read_timeout": min(timeout, _SINGLE_PUT_TIMEOUT)}

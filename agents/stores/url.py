@@ -7,6 +7,7 @@ from collections.abc import Iterator, Mapping
 from datetime import timedelta
 from pathlib import Path
 
+from agents._user_input.library_files import refuse_oversized_files
 from agents.errors import SpecError
 from agents.stores.protocol import REQUEST_TIMEOUT, Store
 from agents.stores.settings import read_pattern_setting, split_bucket_and_prefix
@@ -48,6 +49,8 @@ def open_store(url: str, *, environment: Mapping[str, str], patience: timedelta 
     if not separator:
         scheme = "file"
         rest = url
+    if scheme in _REMOTE_SCHEMES:
+        refuse_oversized_files(environment)
     match scheme:
         case "file":
             return _open_local_store(url, rest)

@@ -11,6 +11,7 @@ from agents.cli.tables import format_table
 from agents.errors import SpecError
 from agents.exit_codes import ExitCode
 from agents.host.local import LocalHost
+from agents.host.user_files import read_user_file
 from agents.service.logging_setup import configure_logging
 from etcdmanager.config._former_names import keep_former_names
 from etcdmanager.config._ignored_settings import UNENCRYPTED
@@ -72,7 +73,7 @@ def _log_ignored_flags(config: ManagerConfig) -> None:
 
 def _read_text(path: str) -> str:
     try:
-        return Path(path).read_text(encoding="utf-8-sig")
+        return read_user_file(Path(path)).decode("utf-8-sig")
     except OSError as error:
         raise SpecError(f"cannot read {path}: {error.strerror}") from error
     except UnicodeDecodeError as error:

@@ -24,6 +24,7 @@ from typing import TYPE_CHECKING
 
 from agents.clock import Clock, SystemClock
 from agents.errors import AgentError
+from agents.host.user_files import read_user_file
 from agents.service.logging_setup import configure_logging
 from etcdmanager.config.flags import build_manager_config
 from etcdmanager.config.spec import ClusterSpec, ManagerConfig
@@ -80,7 +81,7 @@ def _load_client_tls(values: Mapping[str, str]) -> ClientTls | None:
     from etcdmanager.etcd.client import ClientTls
 
     try:
-        ca, certificate, key = (Path(file).read_bytes() for file in files)
+        ca, certificate, key = (read_user_file(Path(file)) for file in files)
     except OSError as error:
         raise AgentError(f"cannot read {error.filename}: {error.strerror}") from error
     return ClientTls(ca_pem=ca, certificate_pem=certificate, key=Secret(key))

@@ -12,6 +12,7 @@ from contextlib import suppress
 from pathlib import Path, PurePosixPath
 from urllib.parse import urlsplit
 
+from agents._user_input.library_files import refuse_oversized_file
 from agents.codec.documents import as_mapping
 from agents.errors import AgentError
 from agents.host.protocol import Host
@@ -45,7 +46,9 @@ def _build_context(host: Host, directory: str, settings: Mapping[str, object]) -
         return None
     context = create_client_context()
     for file in files if isinstance(files, list) else [files]:
-        context.load_verify_locations(host.local_path(str(PurePosixPath(directory, str(file)))))
+        path = host.local_path(str(PurePosixPath(directory, str(file))))
+        refuse_oversized_file(path, where=directory)
+        context.load_verify_locations(path)
     return context
 
 

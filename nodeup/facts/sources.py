@@ -8,6 +8,7 @@ from pathlib import Path
 
 from agents.errors import AgentError, SpecError, none_on_error
 from agents.host.protocol import Host
+from agents.host.user_files import read_user_file
 from nodeup.facts.document import MachineFacts, ProvidedFacts, check_facts_match_cloud, parse_facts
 from nodeup.facts.facts import AwsFacts, CloudFacts, InstanceType
 from nodeup.facts.instance_types import list_required_instance_types
@@ -23,7 +24,7 @@ def read_facts_file(path: Path, spec: NodeSpec) -> ProvidedFacts:
         SpecError: If the file is unreadable or invalid, or describes a different cloud.
     """
     try:
-        text = path.read_text()
+        text = read_user_file(path).decode()
     except (OSError, UnicodeDecodeError) as error:
         raise SpecError(f"--facts {path}: {getattr(error, 'strerror', None) or error}") from error
     given = parse_facts(text, where=str(path))

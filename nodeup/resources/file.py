@@ -8,6 +8,7 @@ import shlex
 from dataclasses import dataclass, replace
 from datetime import timedelta
 
+from agents.codec.limits import MAX_DOCUMENT_BYTES
 from agents.errors import DeadlineError, NotFoundError, RefusedError, SpecError
 from agents.host.protocol import FileKind, FileStat, Host
 from agents.values._counts import count_of
@@ -289,6 +290,8 @@ def _read_actual_content(desired: File, stat: FileStat, host: Host, context: Run
         actual_digest = context.digest(desired.path)
         desired_digest = context.asset_digest(desired.content.key, desired.content.path)
         return desired.content if actual_digest == desired_digest else ActualContent(actual_digest, stat.size_bytes)
+    if stat.size_bytes > MAX_DOCUMENT_BYTES:
+        return ActualContent(context.digest(desired.path), stat.size_bytes)
     actual = host.read(desired.path)
     try:
         if resolve_content_bytes(desired.content, context) == actual:

@@ -7,6 +7,7 @@ from pathlib import Path
 
 from agents.codec.documents import dump_json
 from agents.errors import AgentError, NotFoundError, SpecError, none_on_error
+from agents.host.user_files import read_user_file
 from agents.stores.protocol import Store
 from agents.values.backup_layout import STATUS_KEY
 from etcdmanager.config.spec import with_secondary_store_overrides
@@ -58,6 +59,8 @@ def read_certificate_expiry(connection: EtcdConnection) -> dict[tuple[str, str],
     from agents.pki.expiry import get_not_after
 
     try:
-        return {(connection.certificate_file, "client"): get_not_after(Path(connection.certificate_file).read_bytes())}
+        return {
+            (connection.certificate_file, "client"): get_not_after(read_user_file(Path(connection.certificate_file)))
+        }
     except (AgentError, OSError):  # The next connection reports the error.
         return {}

@@ -17,6 +17,7 @@ from urllib.parse import urlsplit
 from agents.codec.documents import as_mapping, load_yaml
 from agents.errors import SpecError
 from agents.host.os_errors import translate_os_errors
+from agents.host.user_files import read_user_file
 from etcdmanager.config.environment_file import parse_environment_file
 from etcdmanager.config.spec import format_endpoint
 from etcdmanager.daemon.recording.connection import EtcdConnection
@@ -184,7 +185,7 @@ def _read_variables(path: Path) -> dict[str, str]:
 
 def _read_if_exists(path: Path) -> bytes | None:
     with translate_os_errors("read", str(path)):
-        return path.read_bytes() if _exists(path) else None
+        return read_user_file(path) if _exists(path) else None
 
 
 def _exists(path: Path) -> bool:

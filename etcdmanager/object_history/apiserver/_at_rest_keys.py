@@ -9,6 +9,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from agents.errors import AgentError
+from agents.host.user_files import read_user_file
 from agents.kube.encryption_config import EncryptionConfig
 from agents.secret import Secret
 from agents.stores.kops_state import ClusterState
@@ -26,7 +27,7 @@ def find_encryption_configs(kops_config_base: str) -> list[EncryptionConfig]:
     configs = []
     for path in _list_local_files():
         with suppress(OSError, AgentError):
-            configs.append(EncryptionConfig.parse(Secret(path.read_bytes()), where=str(path)))
+            configs.append(EncryptionConfig.parse(Secret(read_user_file(path)), where=str(path)))
     if configs or not kops_config_base:
         return configs
     try:
@@ -41,7 +42,7 @@ def _list_local_files() -> Iterator[Path]:
     """Yield the file that the static pod names, or those of the running API servers if there is no static pod."""
     if manifest := find_static_pod(PROGRAM):
         with suppress(OSError, AgentError):
-            if path := parse_static_pod(manifest.read_bytes(), where=str(manifest)).encryption_config:
+            if path := parse_static_pod(read_user_file(manifest), where=str(manifest)).encryption_config:
                 yield Path(path)
         return
     import psutil

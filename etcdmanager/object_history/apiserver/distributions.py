@@ -16,6 +16,7 @@ from pathlib import Path
 
 from agents.codec.documents import as_mapping, load_yaml
 from agents.errors import SpecError
+from agents.host.user_files import read_user_file
 
 #: The directory of the static pods of kops and kubeadm.
 MANIFESTS = "etc/kubernetes/manifests"
@@ -50,7 +51,7 @@ def find_data_directory(program: str, *, root: Path = ROOT) -> Path:
         paths += sorted(path for path in Path(f"{config}.d").iterdir() if path.suffix.lower() in {".yaml", ".yml"})
     for path in paths:
         with suppress(OSError, SpecError):
-            settings = as_mapping(load_yaml(path.read_bytes(), where=str(path)), where=str(path))
+            settings = as_mapping(load_yaml(read_user_file(path), where=str(path)), where=str(path))
             directory = str(settings.get("data-dir") or directory)
     return root / directory.lstrip("/")
 

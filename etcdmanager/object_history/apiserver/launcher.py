@@ -20,6 +20,7 @@ from agents.errors import AccessError, DeadlineError, NotFoundError, SpecError, 
 from agents.host.child import start_child
 from agents.host.os_errors import translate_os_errors
 from agents.host.private_file import create_private_file
+from agents.host.user_files import read_user_file
 from agents.kube.access import KubeAccess
 from agents.kube.api import KubeApi
 from agents.secret import Secret
@@ -171,7 +172,7 @@ def _read_encryption_config(setup: ApiServerSetup) -> Secret | None:
     if setup.encryption_config is None:
         return setup.fetched_encryption_config
     with translate_os_errors("read", str(setup.encryption_config)):
-        return Secret(setup.encryption_config.read_bytes())
+        return Secret(read_user_file(setup.encryption_config))
 
 
 def _find_free_port() -> int:

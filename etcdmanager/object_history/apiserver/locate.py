@@ -16,6 +16,7 @@ from agents.errors import NotFoundError, SpecError, none_on_error
 from agents.host.command import run_command
 from agents.host.local import LocalHost
 from agents.host.os_errors import translate_os_errors
+from agents.host.user_files import read_user_file
 from agents.secret import Secret
 from agents.values.versions import Version
 from etcdmanager.etcd.binaries import EtcdBinaryFinder
@@ -125,7 +126,7 @@ def locate_api_server(
     manifest = manifest or find_static_pod(PROGRAM, root=root)
     pod = None
     if manifest and os.access(manifest, os.R_OK):
-        pod = parse_static_pod(manifest.read_bytes(), where=str(manifest))
+        pod = parse_static_pod(read_user_file(manifest), where=str(manifest))
     cluster = cluster or _UnknownCluster()
     cache = ProgramCache(os.environ)
     given = options.kube_apiserver
@@ -161,7 +162,7 @@ def find_component_binary(container: ComponentContainer, given: str, *, manifest
         return _check_given_binary(given, container.program)
     manifest = manifests / f"{container.program}.manifest"
     if os.access(manifest, os.R_OK):
-        current = parse_component(manifest.read_bytes(), (container.program,), where=str(manifest))
+        current = parse_component(read_user_file(manifest), (container.program,), where=str(manifest))
         if current.image == container.image and (running := _find_running_binary(current)):
             return running
     if copied := copy_binary_from_image(container.image, container.binary):
@@ -194,7 +195,7 @@ def _find_running_etcd(root: Path) -> Path | None:
     """Return the binary of etcd's static pod. kubeadm and RKE2 install no etcd outside that pod."""
     if (manifest := find_static_pod(ETCD, root=root)) is None:
         return None
-    pod = none_on_error(SpecError, lambda: parse_component(manifest.read_bytes(), (ETCD,), where=str(manifest)))
+    pod = none_on_error(SpecError, lambda: parse_component(read_user_file(manifest), (ETCD,), where=str(manifest)))
     return _find_running_binary(pod) if pod else None
 
 

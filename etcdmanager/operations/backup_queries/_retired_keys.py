@@ -7,6 +7,7 @@ from dataclasses import replace
 
 from agents.errors import AgentError
 from agents.host.os_errors import translate_os_errors
+from agents.host.user_files import read_user_file
 from agents.kube.encryption_config import EncryptionConfig
 from agents.secret import Secret
 from agents.stores.kops_state import ClusterState
@@ -23,7 +24,7 @@ def add_retired_keys(setup: ApiServerSetup, cluster: ClusterState) -> ApiServerS
             current = setup.fetch_encryption_config()
         else:
             with translate_os_errors("read", str(setup.encryption_config)):
-                current = Secret(setup.encryption_config.read_bytes())
+                current = Secret(read_user_file(setup.encryption_config))
         return None if current is None else _extend(current, cluster)
 
     return replace(setup, encryption_config=None, fetch_encryption_config=fetch)

@@ -10,6 +10,7 @@ from agents.diagnostics.diagnosis import try_observe, value_or_none
 from agents.errors import AgentError, NotFoundError, none_on_error
 from agents.host.local import LocalHost
 from agents.host.os_errors import translate_os_errors
+from agents.host.user_files import read_user_file
 from agents.stores.url import open_store
 from etcdmanager.config._former_names import keep_former_names
 from etcdmanager.config.flags import _list_warnings, load_manager_config
@@ -78,4 +79,4 @@ def find_binary_directories(given: Sequence[str], etcd: str, *, config_path: str
 
 def _read_text(path: str) -> str:
     with translate_os_errors("read", path):
-        return Path(path).read_text(encoding="utf-8", errors="replace")
+        return read_user_file(Path(path)).decode("utf-8-sig", errors="replace")

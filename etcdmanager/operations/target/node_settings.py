@@ -7,6 +7,7 @@ from collections.abc import Mapping
 from pathlib import Path
 
 from agents.errors import AgentError, SpecError, none_on_error
+from agents.host.user_files import read_user_file
 from etcdmanager.config.spec import KOPS_CLUSTERS, with_secondary_store_overrides
 from etcdmanager.operations.target._setting_warnings import log_once
 from etcdmanager.operations.target.store_urls import is_same_url
@@ -37,7 +38,7 @@ def read_local_settings(etcd: str, path: str, *, needed: bool) -> tuple[Mapping[
     path = path or manager_config_path(etcd)
     try:
         with translate_os_errors("read", path):
-            content = Path(path).read_bytes()
+            content = read_user_file(Path(path))
     except AgentError:
         if is_required:
             raise
@@ -83,7 +84,7 @@ def read_recorder_settings(etcd: str, *, root: Path = Path("/")) -> tuple[Mappin
 
     path = _recorder_file_path(etcd, root)
     try:
-        variables = parse_environment_file(path.read_bytes())
+        variables = parse_environment_file(read_user_file(path))
     except OSError:
         return {}, {}
     log_once(str(path), _check_recorder_file(etcd, root=root))
@@ -97,7 +98,7 @@ def _check_recorder_file(etcd: str, *, root: Path = Path("/"), key_file: str = "
 
     path = _recorder_file_path(etcd, root)
     try:
-        return check_recorder_file(path.read_bytes(), where=str(path), key_file=key_file)
+        return check_recorder_file(read_user_file(path), where=str(path), key_file=key_file)
     except OSError:
         return ()
 

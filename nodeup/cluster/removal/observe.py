@@ -9,6 +9,7 @@ from pathlib import Path
 from urllib.parse import urlsplit
 
 from agents.errors import NotFoundError, RefusedError, SpecError, none_on_error
+from agents.host.user_files import read_user_file
 from agents.kube.api import Document, KubeApi
 from agents.kube.drain import list_pods_to_evict
 from agents.kube.renewals import list_renewal_requests
@@ -153,4 +154,4 @@ def _uses_own_api_server(api: KubeApi, node: Document) -> bool:
 
 def _read_local_file(path: str) -> str:
     """Return the text of a file, or "" if this workstation does not have it."""
-    return none_on_error(OSError, lambda: Path(path).read_text(errors="replace")) or ""
+    return none_on_error(OSError, lambda: read_user_file(Path(path)).decode(errors="replace")) or ""

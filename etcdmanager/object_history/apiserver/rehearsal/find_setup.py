@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 
 from agents.errors import NotFoundError, SpecError
 from agents.host.os_errors import translate_os_errors
+from agents.host.user_files import read_user_file
 from etcdmanager.object_history.apiserver.locate import MANIFEST, find_component_binary, find_etcd
 from etcdmanager.object_history.apiserver.static_pod import PROGRAM, ComponentContainer, parse_component
 
@@ -45,4 +46,4 @@ def find_setup(
 
 def _read_manifest(path: str) -> ComponentContainer:
     with translate_os_errors("read", path):
-        return parse_component(Path(path).read_bytes(), PROGRAMS, where=path)
+        return parse_component(read_user_file(Path(path)), PROGRAMS, where=path)

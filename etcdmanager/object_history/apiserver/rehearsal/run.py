@@ -22,6 +22,7 @@ from agents.errors import (
     TransientError,
     none_on_error,
 )
+from agents.host.user_files import read_user_file
 from agents.kube.access import KubeAccess
 from agents.kube.api import KubeApi
 from agents.values._counts import count_of
@@ -265,7 +266,7 @@ class _Rehearsal:
         """Return the file that a flag of kube-apiserver names, or None if there is no such flag or file."""
         container = self.setup.api_server.container
         path = self.sandbox / container.program / container.get_flag(flag).lstrip("/")
-        return path.read_bytes() if path.is_file() else None
+        return read_user_file(path) if path.is_file() else None
 
 
 def _read_version(open_api: Callable[[], KubeApi]) -> Version:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import base64
 import binascii
 import hashlib
-import os
 import stat
 from collections.abc import Callable
 from dataclasses import dataclass, field
@@ -13,6 +12,7 @@ from pathlib import Path
 
 from agents.errors import SpecError
 from agents.host.os_errors import translate_os_errors
+from agents.host.user_files import read_user_file
 from agents.secret import Secret
 
 _KEY_BYTES = 32
@@ -73,9 +73,9 @@ def read_key_file(path: str) -> BackupKeys:
         NotFoundError: If the file does not exist.
         AccessError: If the file is not readable.
     """
-    with translate_os_errors("read", path), Path(path).open("rb") as file:
-        mode = stat.S_IMODE(os.fstat(file.fileno()).st_mode)
-        content = file.read()
+    with translate_os_errors("read", path):
+        content = read_user_file(Path(path))
+        mode = stat.S_IMODE(Path(path).stat().st_mode)
     if mode & 0o077:
         raise SpecError(
             f"key file {path} can be read by others (mode {mode:04o}); expected mode 0600",

@@ -1,0 +1,1 @@
+"""Rules for values that users type and that a literal reading would get wrong: paths and retention periods."""
