@@ -17,6 +17,7 @@ from dataclasses import dataclass, field, replace
 from datetime import timedelta
 from enum import Enum
 
+from agents._user_input.home import expand_home, expand_path_variables
 from agents.clouds.volume import VolumeQuery
 from agents.codec._settings_file import (
     Keys,
@@ -253,7 +254,7 @@ def _merge_files(document: _Document, drop_ins: Sequence[tuple[str, _Document]],
         cloud=parsed.cloud,
         volumes=tuple(_parse_volume(volume, parsed.cluster_name, where) for volume in parsed.volumes),
         hosts=parsed.hosts,
-        environment=parsed.env,
+        environment=expand_path_variables(parsed.env),
         addons=parsed.addons,
         balancer=parsed.balancer,
         certificates=parsed.certificates,
@@ -363,12 +364,11 @@ def _parse_volume(volume: _VolumeEntry, cluster_name: str, where: str) -> Desire
     find = VolumeSelector(
         by=methods[0], value=as_str(volume.find[methods[0].value], where=f"{where}: find.{methods[0].value}")
     )
-    if find.by in {
-        VolumeLookupMethod.PATH,
-        VolumeLookupMethod.IMAGE,
-        VolumeLookupMethod.DIRECTORY,
-    } and not find.value.startswith("/"):
-        raise SpecError(f"{where}: find.{find.by.value} must be an absolute path, found {find.value!r}")
+    if find.by in {VolumeLookupMethod.PATH, VolumeLookupMethod.IMAGE, VolumeLookupMethod.DIRECTORY}:
+        find = replace(find, value=expand_home(find.value))
+        if not find.value.startswith("/"):
+            raise SpecError(f"{where}: find.{find.by.value} must be an absolute path, found {find.value!r}")
+    volume = replace(volume, mount_point=expand_home(volume.mount_point))
     if not find.value:
         raise SpecError(f"{where}: find.{find.by.value} is empty")
     if volume.mount_point and (not volume.mount_point.startswith("/") or volume.mount_point.strip("/") == ""):

@@ -8,6 +8,7 @@ import threading
 from collections.abc import Mapping
 from pathlib import Path
 
+from agents._user_input.home import expand_home
 from agents.codec._key_suggestions import Key, suggest_key
 from agents.codec.documents import as_list, as_mapping, as_str, load_yaml
 from agents.errors import SpecError
@@ -65,7 +66,7 @@ def _read_configured_state_store(environment: Mapping[str, str]) -> str:
         # The file belongs to kops, so other keys are not mistakes.
         if advice := suggest_key(Key("", key), [Key("", "kops_state_store")]):
             log.warning("%s: ignoring the unknown key %s; %s", path, key.lower(), advice)
-    return as_str(settings.get("KOPS_STATE_STORE") or "", where=f"{path}: kops_state_store").strip()
+    return expand_home(as_str(settings.get("KOPS_STATE_STORE") or "", where=f"{path}: kops_state_store").strip())
 
 
 def _in_home(environment: Mapping[str, str], *names: str) -> list[Path]:

@@ -9,6 +9,7 @@ from collections.abc import Sequence
 from itertools import takewhile
 from typing import TYPE_CHECKING, NoReturn
 
+from agents._user_input.home import expand_home
 from agents.cli._conventions import (
     explain_missing_option,
     get_reserved_output_options,
@@ -21,6 +22,8 @@ from agents.errors import SpecError
 if TYPE_CHECKING:
     from _typeshed import SupportsWrite
 _CLUSTER_OPTIONS = frozenset({"--name", "--state"})
+#: Metavars that identify an argument whose value may be a path.
+_PATH_METAVARS = ("FILE", "DIR", "PATH", "URL", "FILE|URL", "KEY")
 #: Metavars that identify an option whose value is a time or a revision.
 _TIME_OR_REVISION_METAVARS = frozenset({"TIME", "REVISION"})
 #: Matches times and revisions that the shell splits into several arguments if they are pasted without quotes: "1 000
@@ -148,6 +151,11 @@ class Parser(argparse.ArgumentParser):
                 options += [argument, remaining.pop(0)]
         return [*positionals, *options]
 
+    def _get_value(self, action: argparse.Action, arg_string: str) -> object:
+        """Convert an argument's value, after expanding `~` in a path. The shell does not expand `--flag=~/x`."""
+        is_path = action.metavar in _PATH_METAVARS and isinstance(arg_string, str)
+        return super()._get_value(action, expand_home(arg_string) if is_path else arg_string)
+
     def _check_value(self, action: argparse.Action, value: object) -> None:
         """Validate an argument's value, and name the option in the error.
 
@@ -160,9 +168,12 @@ class Parser(argparse.ArgumentParser):
         super()._check_value(action, value)
         # If the option's value is optional, the next argument may be a positional argument, so it is not validated.
         if action.metavar == "DURATION" and action.nargs != "?" and value:
+            from agents._user_input.retention import parse_retention
             from agents.values.durations import parse_human_duration
 
-            parse_human_duration(str(value), where=action.option_strings[-1])
+            option = action.option_strings[-1]
+            is_retention = option.endswith(("retention", "--hourly", "--daily"))
+            (parse_retention if is_retention else parse_human_duration)(str(value), where=option)
 
     def format_help(self) -> str:
         """Return the text that `--help` prints."""

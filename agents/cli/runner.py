@@ -27,6 +27,7 @@ from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from pathlib import Path
 
+from agents._user_input.home import expand_process_variables
 from agents.cli._conventions import requests_json
 from agents.cli.options import CommonOptions, get_common_options
 from agents.cli.output import explain_output_errors, ignore_closed_pipe, print_error, silence_stdout
@@ -82,6 +83,7 @@ def run_with_error_handling(act: Callable[[], int], *, as_json: bool = False) ->
     traceback.
     """
     _prepare_output_streams(as_json=as_json)
+    expand_process_variables()
     try:
         code = act()
         with explain_output_errors(), ignore_closed_pipe():

@@ -13,6 +13,7 @@ from datetime import UTC, datetime, timedelta
 from functools import lru_cache
 from typing import Any
 
+from agents._user_input.retention import find_doubt
 from agents.errors import SpecError
 from agents.values.durations import format_age, parse_human_duration
 
@@ -89,6 +90,8 @@ def parse_period(text: str) -> timedelta:
         raise SpecError(f"{text!r} could mean minutes or months; write {ambiguous[1]}min, or a number of days")
     if not (period := parse_human_duration(text)):
         raise SpecError(f"expected a duration such as 7d, found {text!r}")
+    if doubt := find_doubt(text, interval=timedelta(seconds=1)):
+        raise SpecError(f"{text!r} {doubt}")
     return period
 
 

@@ -7,6 +7,7 @@ from collections.abc import Iterator, Mapping
 from datetime import timedelta
 from pathlib import Path
 
+from agents._user_input.home import expand_home, expand_path_variables
 from agents._user_input.library_files import refuse_oversized_files
 from agents.errors import SpecError
 from agents.stores.protocol import REQUEST_TIMEOUT, Store
@@ -42,15 +43,14 @@ def open_store(url: str, *, environment: Mapping[str, str], patience: timedelta 
     Raises:
         SpecError: If the URL is invalid or its scheme is not supported.
     """
-    url = url.strip()
-    environment = _strip_line_endings(environment)
+    url = expand_home(url.strip())
+    environment = expand_path_variables(_strip_line_endings(environment))
     scheme, separator, rest = url.partition("://")
     scheme = scheme.lower()
     if not separator:
         scheme = "file"
         rest = url
-    if scheme in _REMOTE_SCHEMES:
-        refuse_oversized_files(environment)
+    refuse_oversized_files(environment if scheme in _REMOTE_SCHEMES else {})
     match scheme:
         case "file":
             return _open_local_store(url, rest)

@@ -6,8 +6,10 @@ import argparse
 import logging
 import os
 import socket
+from collections.abc import Mapping
 from datetime import timedelta
 
+from agents._user_input.retention import COPY_VARIABLES, PRIMARY_VARIABLES, parse_retention, read_retention_variables
 from agents.errors import SpecError
 from agents.exit_codes import ExitCode
 from agents.values.durations import parse_human_duration
@@ -15,7 +17,7 @@ from etcdmanager.commands.common.etcd_connection import add_connection_options, 
 from etcdmanager.commands.common.target import add_store_options, parse_selection
 from etcdmanager.config._ignored_settings import UNENCRYPTED
 from etcdmanager.config._recorder_variables import check_recorder_environment
-from etcdmanager.config.spec import DEFAULT_BACKUP_INTERVAL, DEFAULT_DAILY_RETENTION, DEFAULT_HOURLY_RETENTION
+from etcdmanager.config.spec import DEFAULT_BACKUP_INTERVAL
 from etcdmanager.config.variables import variable_for_flag
 from etcdmanager.daemon.recording.settings import RecorderSettings
 from etcdmanager.operations.target.node_settings import _check_recorder_file
@@ -73,8 +75,26 @@ def _log_ignored_settings(etcd: str, key_file: str) -> None:
         for warning in check_recorder_environment(os.environ, key_file=key_file)
         if not any(other.endswith(warning.removeprefix("environment")) for other in in_file)
     ]
-    for warning in (*in_environment, *in_file):
+    of_retention = read_retention_variables(os.environ).warnings  # `_parse_retention` logs those that apply.
+    for warning in (*in_environment, *(warning for warning in in_file if warning not in of_retention)):
         log.log(logging.ERROR if warning == UNENCRYPTED else logging.WARNING, "%s", warning)
+
+
+def _parse_retention(values: Mapping[str, str]) -> tuple[RetentionPolicy, RetentionPolicy]:
+    """Return the policies of the primary and the secondary store, and log each doubtful period."""
+    typed = {name: text for name, text in values.items() if name.endswith("retention") and text}
+    for name, text in typed.items():
+        parse_retention(text, where=f"--{name}")
+    settings = read_retention_variables({variable_for_flag(name): text for name, text in typed.items()})
+    for warning in settings.warnings:
+        log.warning("%s", warning)
+
+    def build_policy(names: tuple[str, str], default: RetentionPolicy) -> RetentionPolicy:
+        periods = settings.periods
+        return RetentionPolicy(hourly=periods.get(names[0], default.hourly), daily=periods.get(names[1], default.daily))
+
+    primary = build_policy(PRIMARY_VARIABLES, RetentionPolicy())
+    return primary, build_policy(COPY_VARIABLES, primary)
 
 
 def _parse_settings(arguments: argparse.Namespace) -> RecorderSettings:
@@ -106,10 +126,7 @@ def _parse_settings(arguments: argparse.Namespace) -> RecorderSettings:
     is_strict = selection.requires_encryption(os.environ, {})
     if is_strict and not key_file:
         raise SpecError("--require-encryption requires --key-file", code="usage")
-    retention = RetentionPolicy(
-        hourly=parse_duration("hourly-backups-retention", DEFAULT_HOURLY_RETENTION),
-        daily=parse_duration("daily-backups-retention", DEFAULT_DAILY_RETENTION),
-    )
+    retention, copy_retention = _parse_retention(values)
     return RecorderSettings(
         name=values["id"] or socket.gethostname(),
         connection=resolve_connection(arguments),
@@ -119,10 +136,7 @@ def _parse_settings(arguments: argparse.Namespace) -> RecorderSettings:
         backup_interval=interval,
         retention=retention,
         copy_store_url=copy,
-        copy_retention=RetentionPolicy(
-            hourly=parse_duration("backup-copy-hourly-retention", retention.hourly),
-            daily=parse_duration("backup-copy-daily-retention", retention.daily),
-        ),
+        copy_retention=copy_retention,
         metrics_port=int(port),
         metrics_address=values["etcd-manager-metrics-address"],
         adopted_cluster=arguments.adopt_cluster.strip(),

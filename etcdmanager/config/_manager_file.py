@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 
@@ -12,7 +13,9 @@ from etcdmanager.config._ignored_settings import MANAGER_PREFIX, RESERVED_VARIAB
 
 _API_VERSION = "node-agents/v1"
 _KIND = "EtcdManagerConfig"
-_COMMAND_LINE_FLAGS = ("config", "env-file")
+#: The name that `run --help` lists, and the name of the same setting in `FLAGS`.
+_SHORT_KEY_FILE = "key-file"
+_KEY_FILE = "backup-encryption-key-file"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -78,9 +81,10 @@ def _select_other_variable_leaf(name: str, known: Mapping[str, Leaf]) -> Leaf | 
 def _check_known_keys(document: Mapping[str, object], settings: FileSettings) -> Iterator[str]:
     if (version := document.get("apiVersion")) not in (None, _API_VERSION):
         yield f"unknown apiVersion {version!r}; reading the file as {_API_VERSION}"
-    for name in _COMMAND_LINE_FLAGS:
-        if name in settings.flags:
-            yield f"ignoring flags.{name}; pass --{name} on the command line"
+    if "config" in settings.flags:
+        yield "ignoring flags.config; pass --config on the command line"
+    if settings.flags.get(_SHORT_KEY_FILE) not in {None, settings.flags.get(_KEY_FILE)}:
+        yield f"ignoring flags.{_SHORT_KEY_FILE}, because flags.{_KEY_FILE} is the same setting"
     for name in sorted(RESERVED_VARIABLES.intersection(settings.variables)):
         yield f"ignoring env.{name}, because the manager controls the member's identity and data location"
 
@@ -88,6 +92,8 @@ def _check_known_keys(document: Mapping[str, object], settings: FileSettings) ->
 def _extract_settings(document: Mapping[str, object], where: str) -> FileSettings:
     flags = as_mapping(document.get("flags"), where=f"{where}: flags")
     variables = as_mapping(document.get("env"), where=f"{where}: env")
+    if flags.get(_SHORT_KEY_FILE) and not flags.get(_KEY_FILE):
+        flags = {**flags, _KEY_FILE: flags[_SHORT_KEY_FILE]}
     return FileSettings(
         flags={
             name: tuple(map(_to_flag_text, value if isinstance(value, list) else [value]))
@@ -101,4 +107,5 @@ def _extract_settings(document: Mapping[str, object], where: str) -> FileSetting
 def _to_flag_text(value: object) -> str:
     if isinstance(value, bool):
         return "true" if value else "false"
-    return str(value)
+    # YAML reads the unquoted JSON of static-config as a mapping.
+    return json.dumps(value, default=str) if isinstance(value, dict) else str(value)

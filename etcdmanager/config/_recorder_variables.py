@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator, Mapping
 
+from agents._user_input.retention import read_retention_variables
 from agents.codec._settings_file import SettingWarning
 from etcdmanager.config._ignored_settings import (
     UNENCRYPTED,
@@ -51,7 +52,8 @@ def check_recorder_file(content: bytes, *, where: str, key_file: str = "") -> tu
         *check_trailing_comments(variables, where=where),
         *check_variable_names(variables, RECORDER_VARIABLES, where=where),
     )
-    return _format_warnings(warnings, key_file or variables.get(_KEY_FILE, ""))
+    of_retention = read_retention_variables(variables).warnings
+    return (*of_retention, *_format_warnings(warnings, key_file or variables.get(_KEY_FILE, "")))
 
 
 def check_recorder_environment(environment: Mapping[str, str], *, key_file: str) -> tuple[str, ...]:

@@ -24,10 +24,12 @@ from datetime import timedelta
 from enum import Enum
 from types import MappingProxyType
 
+from agents._user_input.home import expand_home, expand_path_variables
+from agents._user_input.retention import KEEP_ALL_PERIOD, parse_retention, read_retention_variables
 from agents.codec._settings_file import Leaf, SettingWarning
 from agents.codec.decode import decode
 from agents.codec.documents import load_json
-from agents.errors import SpecError
+from agents.errors import AgentError, SpecError
 from agents.values.durations import parse_human_duration
 from etcdmanager.config._etcd_variables import describe_misspelled_etcd_variables
 from etcdmanager.config._ignored_settings import (
@@ -39,6 +41,7 @@ from etcdmanager.config._ignored_settings import (
     suggest_variable,
 )
 from etcdmanager.config._manager_file import FileSettings, ManagerFile, read_manager_file
+from etcdmanager.config._paths.home import KEPT_PATH_FLAGS, expand_flags, expand_variables, find_unknown_users
 from etcdmanager.config._peers import check_peer_ports, parse_peers
 from etcdmanager.config.go_flags import KLOG_BOOLEANS, KLOG_TEXTS, split_command_line
 from etcdmanager.config.metrics import default_metrics_listener
@@ -228,7 +231,7 @@ FLAGS: tuple[ManagerFlag, ...] = (
     _define_flag(
         "config",
         ManagerFlagKind.IGNORED,
-        "read flags and variables from this YAML file, as the systemd unit does; the command line overrides it",
+        "read the other flags and variables from this YAML file, as the systemd unit does; the command line wins",
     ),
     _define_flag("log-file", ManagerFlagKind.IGNORED, "ignored go-runner flag, accepted for compatibility"),
     _define_flag("also-stdout", ManagerFlagKind.IGNORED_BOOLEAN, "ignored go-runner flag, accepted for compatibility"),
@@ -278,9 +281,6 @@ TUNABLES: Mapping[str, str] = MappingProxyType(
 _UPSTREAM_TUNABLES = frozenset(
     {"hourly_retention", "daily_retention", "certificate_lifetime", "certificate_renew_before"}
 )
-#: The retention period to use if the configured value is invalid. It keeps all backups, because the default period
-#: might delete backups that the user meant to keep.
-_KEEP_ALL_RETENTION = timedelta(days=100 * 365)
 #: The backup or polling interval to use if the configured value is zero or negative. Given such a value, upstream takes
 #: a backup in every cycle of its controller, and one such cycle lasts this long.
 _FALLBACK_INTERVAL = timedelta(seconds=10)
@@ -299,8 +299,8 @@ FALLBACK_VARIABLES: Mapping[str, str] = MappingProxyType(
 #: Flags that cannot work without another flag.
 _PREREQUISITES = {"require-encryption": "backup-encryption-key-file", "backup-copy-keys": "backup-copy-store"}
 
-#: The flags that identify a member. See `etcdmanager.config._former_names`.
-_NAMES = ("id", "cluster-name", "dns-suffix", "data-dir")
+#: The flags that identify a member or its files. See `etcdmanager.config._former_names`.
+_NAMES = ("id", "cluster-name", "dns-suffix", "data-dir", *KEPT_PATH_FLAGS)
 _NO_SETTINGS = FileSettings(flags={}, variables={})
 _NO_FILE = ManagerFile(typed=_NO_SETTINGS, former=_NO_SETTINGS, unknown_flags=(), warnings=())
 
@@ -319,24 +319,35 @@ def parse_go_flags(argv: Sequence[str]) -> dict[str, tuple[str, ...]]:
     booleans = {flag.name for flag in FLAGS if flag.kind in _BOOLEANS}
     hint = "list the flags with `etcd-manager run --help`; other subcommands must come before their options"
     values, positionals = split_command_line(argv, texts={*texts, "key-file"}, booleans=booleans, hint=hint)
-    if "key-file" in values:  # The option's name in every subcommand. Files and variables use the setting's name.
+    if "key-file" in values:  # The option's name in every subcommand. Its variable has the longer name.
         values["backup-encryption-key-file"] = values.pop("key-file")
     if positionals:
         raise SpecError(f"unexpected argument {positionals[0]!r}", hint="write flags as --name=value")
     return values
 
 
-def parse_config_document(text: str | bytes, *, where: str) -> tuple[dict[str, tuple[str, ...]], dict[str, str]]:
-    """Return a configuration file's flags, with overrides from its variables applied, and the variables themselves."""
-    settings = _read_document(text, where=where).typed
-    return _resolve_flags(settings, {}), dict(settings.variables)
+def parse_config_document(
+    text: str | bytes, *, where: str, overrides: Mapping[str, str] | None = None
+) -> tuple[dict[str, tuple[str, ...]], dict[str, str]]:
+    """Return a configuration file's flags, with overrides from its variables applied, and the variables themselves.
+
+    `overrides` holds the variables of the env-file.
+    """
+    return _resolve_file(_read_document(text, where=where).typed, overrides or {})
+
+
+def _resolve_file(
+    settings: FileSettings, overrides: Mapping[str, str]
+) -> tuple[dict[str, tuple[str, ...]], dict[str, str]]:
+    """Return the flags and variables that result from a file and the env-file's variables, with `~` expanded."""
+    variables = expand_variables({**settings.variables, **overrides}, file_flags=settings.flags)
+    return expand_flags(_resolve_flags(settings, variables)), variables
 
 
 def _read_document(text: str | bytes, *, where: str) -> ManagerFile:
     variables = {name: _select_leaf(flag) for name, flag in _BY_VARIABLE.items()} | dict.fromkeys(TUNABLES, Leaf.TEXT)
-    return read_manager_file(
-        text, where=where, flags={flag.name: _select_leaf(flag) for flag in FLAGS}, variables=variables
-    )
+    flags = {flag.name: _select_leaf(flag) for flag in FLAGS} | {"key-file": Leaf.TEXT, "static-config": Leaf.UNCHECKED}
+    return read_manager_file(text, where=where, flags=flags, variables=variables)
 
 
 def _select_leaf(flag: ManagerFlag) -> Leaf:
@@ -414,7 +425,8 @@ def build_manager_config(values: Values, *, environment: Mapping[str, str]) -> M
     from_variables, invalid = _flags_from_variables(environment)
     values = {**from_variables, **values}
     tunables, invalid_tunables = _parse_tunables(environment)
-    settings: dict[str, object] = dict(tunables)
+    retention = read_retention_variables(environment)
+    settings: dict[str, object] = {**tunables, **{TUNABLES[name]: period for name, period in retention.periods.items()}}
     for name, texts in values.items():
         flag = _BY_NAME[name]
         if flag.kind not in {ManagerFlagKind.IGNORED, ManagerFlagKind.IGNORED_BOOLEAN}:
@@ -445,6 +457,7 @@ def build_manager_config(values: Values, *, environment: Mapping[str, str]) -> M
             {name: value for name, value in environment.items() if not name.startswith("ETCD_")}
         ),
         invalid_variables=MappingProxyType(invalid | invalid_tunables),
+        warnings=retention.warnings,
     )
 
 
@@ -477,13 +490,14 @@ def _parse_tunables(variables: Mapping[str, str]) -> tuple[dict[str, timedelta],
     for variable, field in TUNABLES.items():
         if text := variables.get(variable):
             try:
-                tunables[field] = parse_human_duration(text)
+                parse = parse_retention if field.endswith("retention") else parse_human_duration
+                tunables[field] = parse(text, where="")
             except SpecError as error:
+                invalid[variable] = "; ".join(filter(None, (str(error), error.hint)))
                 if field in _UPSTREAM_TUNABLES and not text.startswith("-"):
-                    raise SpecError(f"variable {variable}: {error}", code=error.code) from error
-                invalid[variable] = str(error)
+                    raise SpecError(f"variable {variable}: {invalid[variable]}", code=error.code) from error
                 if field.endswith("retention"):
-                    tunables[field] = _KEEP_ALL_RETENTION
+                    tunables[field] = KEEP_ALL_PERIOD
                     invalid[variable] += "; keeping all backups"
     return tunables, invalid
 
@@ -560,24 +574,32 @@ def load_manager_config(
 ) -> ManagerConfig:
     """Build the configuration from a command line, reading its `--config` and `--env-file` with `read_text`."""
     values = parse_go_flags(argv)
-    files = [values[name][-1] for name in ("config", "env-file") if name in values]
+    given = expand_flags(values)
+    files = [given[name][-1] for name in ("config", "env-file") if name in given]
     file = _NO_FILE
     overrides: dict[str, str] = {}
     warnings: list[SettingWarning] = []
-    if "config" in values:
-        path = values["config"][-1]
+    if "config" in given:
+        path = given["config"][-1]
         file = _read_document(read_text(path), where=path)
         warnings += file.warnings
-    if "env-file" in values:
-        path = values["env-file"][-1]
-        overrides = parse_env_file(read_text(path), where=path)
+    if "env-file" in given or file.typed.flags.get("env-file", ("",))[-1]:
+        path = expand_home({**file.typed.flags, **given}["env-file"][-1])
+        try:
+            overrides = parse_env_file(read_text(path), where=path)
+        except AgentError as error:
+            if "env-file" in given:
+                raise
+            # Releases up to 0.6.0 ignored this key, so the file may never have existed.
+            warnings.append(SettingWarning(where=files[0], message=f"ignoring flags.env-file: {error}"))
         unprefixed = (name for name in overrides if not name.startswith(MANAGER_PREFIX))
         warnings += check_trailing_comments(overrides, where=path)
         warnings += check_variable_names(unprefixed, (*TUNABLES, *_BY_VARIABLE), where=path)
-    flags = {**_resolve_flags(file.typed, overrides), **values}
+    in_files, variables = _resolve_file(file.typed, overrides)
+    flags = {**in_files, **given}
     former = {**_resolve_flags(file.former, overrides), **values}
     try:
-        config = build_manager_config(flags, environment={**environment, **file.typed.variables, **overrides})
+        config = build_manager_config(flags, environment={**expand_path_variables(environment), **variables})
     except SpecError as error:
         if error.hint or not files:
             raise
@@ -590,7 +612,12 @@ def load_manager_config(
     return replace(
         config,
         unknown_flags=file.unknown_flags,
-        warnings=(*map(str, warnings), *([UNENCRYPTED] if is_lost else [])),
+        warnings=(
+            *config.warnings,
+            *find_unknown_users(flags),
+            *map(str, warnings),
+            *([UNENCRYPTED] if is_lost else []),
+        ),
         former_names={name: former[name][-1] for name in _NAMES if name in former and former[name] != flags.get(name)},
     )
 

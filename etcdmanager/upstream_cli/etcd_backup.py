@@ -67,6 +67,8 @@ def _run_agent(values: Mapping[str, str]) -> None:
     configure_logging(0)
     flags = {name: (require_flag(values, name),) for name in ("cluster-name", "backup-store")}
     config = build_manager_config({**flags, "backup-interval": (values["interval"],)}, environment=os.environ)
+    for warning in config.warnings:
+        log.warning("%s", warning)
     agent = BackupAgent(config, SystemClock(), url=values["client-url"], tls=partial(_load_client_tls, values))
     _load_client_tls(values)  # Fail immediately if a TLS file is unreadable.
     run_daemon(agent.run, name="etcd-backup")

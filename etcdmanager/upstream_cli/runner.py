@@ -8,6 +8,7 @@ from __future__ import annotations
 import sys
 from collections.abc import Callable, Mapping, Sequence
 
+from agents._user_input.home import expand_home
 from agents.cli.output import ignore_closed_pipe
 from agents.cli.runner import run_with_error_handling
 from agents.errors import AgentError, SpecError
@@ -35,7 +36,7 @@ def run_upstream_program(
             sys.stderr.write(f"{error}\n")
             return _EXIT_INVALID_FLAGS
         try:
-            act(values)
+            act({name: expand_home(value) for name, value in values.items()})
         except AgentError as error:
             sys.stderr.write(f"{error}\n")
             return 1

@@ -11,6 +11,7 @@ import shlex
 from collections.abc import Mapping
 from dataclasses import dataclass
 
+from agents._user_input.home import expand_path_variables
 from agents.errors import AgentError, none_on_error
 from agents.host.protocol import Host
 from nodeup.assets.cache import CACHE_DIRECTORY
@@ -78,7 +79,7 @@ def read_unit_environment(host: Host, own: Mapping[str, str]) -> dict[str, str]:
         except AgentError:
             continue
         variables |= _parse_environment_file(text)
-    return merge_unit_environment(own, variables)
+    return merge_unit_environment(own, expand_path_variables(variables))
 
 
 def read_unit_args(host: Host) -> list[str]:

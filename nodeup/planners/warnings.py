@@ -10,15 +10,17 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
+from agents._user_input.retention import read_retention_variables
 from agents.paths import canonical_path
 from nodeup.planners._volume_layout import find_reserved_paths
 from nodeup.planners.authentication_config import find_authentication_conflicts
 from nodeup.planners.capacity import find_capacity_problems
 from nodeup.planners.containerd import find_containerd_problems
-from nodeup.planners.context import PlanContext
+from nodeup.planners.context import PlanContext, Profile
 from nodeup.planners.file_assets import find_file_asset_problems, plan_file_assets
 from nodeup.planners.hooks import find_skipped_hooks, plan_hooks
 from nodeup.planners.kube_apiserver import find_health_check_problems
+from nodeup.planners.native_agents import load_etcd_manifests
 from nodeup.planners.sandbox_image import find_sandbox_image_problems
 from nodeup.resources.file import File, Symlink
 from nodeup.resources.kinds import AnyResource
@@ -50,7 +52,16 @@ def collect_plan_warnings(context: PlanContext, planned: Sequence[AnyResource]) 
         *find_reserved_paths(context),
         *_find_overridden_resources(context, planned),
         *_check_distribution_release(context),
+        *_check_backup_retention(context),
     )
+
+
+def _check_backup_retention(context: PlanContext) -> Iterator[str]:
+    """Yield a message for each retention period that etcd-manager will not apply as it is written."""
+    if context.profile is Profile.NATIVE and context.is_control_plane:
+        for manifest in load_etcd_manifests(context):
+            for warning in read_retention_variables(manifest.environment).warnings:
+                yield f"etcd {manifest.cluster}: {warning}"
 
 
 def _find_overridden_resources(context: PlanContext, planned: Sequence[AnyResource]) -> Iterator[str]:

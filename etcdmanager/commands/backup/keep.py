@@ -3,16 +3,22 @@
 from __future__ import annotations
 
 import argparse
+import logging
 from datetime import UTC, datetime, timedelta
 
+from agents._user_input.retention import DAY, find_doubt, parse_retention, require_clear_retention
 from agents.cli.options import get_common_options
 from agents.cli.output import print_result
 from agents.errors import SpecError
-from agents.values.durations import parse_human_duration
 from agents.values.timestamps import format_timestamp
 from etcdmanager.commands.common.backup_argument import add_backup_argument, parse_etcd_and_backup
 from etcdmanager.commands.common.target import add_target_options, resolve_target
 from etcdmanager.operations.backup_admin.pins import pin_backup, unpin_backup
+
+log = logging.getLogger(__name__)
+
+#: A smaller number before "m" is far more likely to mean months. A larger one, such as 36m, gets a warning.
+_SHORTEST_PIN_IN_MINUTES = timedelta(minutes=30)
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
@@ -54,11 +60,14 @@ def parse_pin_expiry(duration: str, *, where: str = "--for") -> datetime | None:
     """Return the time at which a pin of this duration expires, in whole seconds, or None if `duration` is empty.
 
     Raises:
-        SpecError: If the duration is invalid or not positive.
+        SpecError: If the duration is invalid, is not positive, or may mean months.
     """
     if not duration:
         return None
-    length = parse_human_duration(duration, where=where)
+    length = parse_retention(duration, where=where)
     if length <= timedelta():
         raise SpecError(f"{where}: expected a duration greater than 0s, got {duration}", code="usage")
+    require_clear_retention(duration, where=where, interval=_SHORTEST_PIN_IN_MINUTES)
+    if doubt := find_doubt(duration, interval=DAY):
+        log.warning("%s %s %s", where, duration, doubt)
     return (datetime.now(UTC) + length).replace(microsecond=0)

@@ -8,6 +8,7 @@ from __future__ import annotations
 import argparse
 from collections.abc import Mapping, Sequence
 
+from agents._user_input.retention import DAY, HOUR, require_clear_retention
 from agents.cli.confirm import (
     CommandPlan,
     ConfirmationMode,
@@ -20,7 +21,6 @@ from agents.cli.output import print_result
 from agents.errors import AccessError
 from agents.exit_codes import ExitCode
 from agents.values._counts import count_of
-from agents.values.durations import parse_human_duration
 from etcdmanager.commands.common.target import add_cluster_arguments, resolve_target
 from etcdmanager.config.spec import DEFAULT_DAILY_RETENTION, DEFAULT_HOURLY_RETENTION
 from etcdmanager.daemon.status.read import require_cluster
@@ -49,12 +49,10 @@ def run(arguments: argparse.Namespace) -> ExitCode:
 
     The newest backup, pinned backups, the last verified backups and backups that a restore uses are never deleted.
     """
+    hourly = require_clear_retention(arguments.hourly, where="--hourly", interval=HOUR) if arguments.hourly else None
+    daily = require_clear_retention(arguments.daily, where="--daily", interval=DAY) if arguments.daily else None
     target = resolve_target(arguments, arguments.etcd)
-    retention = resolve_retention(
-        target,
-        hourly=parse_human_duration(arguments.hourly) if arguments.hourly else None,
-        daily=parse_human_duration(arguments.daily) if arguments.daily else None,
-    )
+    retention = resolve_retention(target, hourly=hourly, daily=daily)
     backups = target.backups
     if not backups.list():
         require_cluster(target.store)  # Report a mistyped store URL as an error instead of printing an empty list.

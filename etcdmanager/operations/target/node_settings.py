@@ -6,6 +6,7 @@ import os
 from collections.abc import Mapping
 from pathlib import Path
 
+from agents._user_input.home import expand_path_variables
 from agents.errors import AgentError, SpecError, none_on_error
 from agents.host.user_files import read_user_file
 from etcdmanager.config.spec import KOPS_CLUSTERS, with_secondary_store_overrides
@@ -43,10 +44,10 @@ def read_local_settings(etcd: str, path: str, *, needed: bool) -> tuple[Mapping[
         if is_required:
             raise
         return {}, {}
-    from etcdmanager.config.flags import FALLBACK_VARIABLES, parse_config_document
+    from etcdmanager.config.flags import FALLBACK_VARIABLES
 
     try:
-        flags, variables = parse_config_document(content, where=path)
+        flags, variables = _parse_manager_file(content, path)
     except SpecError as error:
         if needed:
             raise
@@ -60,16 +61,34 @@ def read_local_settings(etcd: str, path: str, *, needed: bool) -> tuple[Mapping[
     return from_variables | {name: texts[-1] for name, texts in flags.items() if texts}, variables
 
 
+def _parse_manager_file(content: bytes, path: str) -> tuple[dict[str, tuple[str, ...]], dict[str, str]]:
+    """Return the flags and variables of a manager's file and of the env-file that it names."""
+    from etcdmanager.config.flags import parse_config_document, parse_env_file
+
+    flags, variables = parse_config_document(content, where=path)
+    if not (env_file := flags.get("env-file", ("",))[-1]):
+        return flags, variables
+    # `_check_manager_file` reports an unusable env-file.
+    overrides = none_on_error(AgentError, lambda: parse_env_file(_read_text(env_file), where=env_file))
+    return parse_config_document(content, where=path, overrides=overrides)
+
+
+def _read_text(path: str) -> str:
+    from agents.host.os_errors import translate_os_errors
+
+    with translate_os_errors("read", path):
+        return read_user_file(Path(path)).decode("utf-8-sig", errors="replace")
+
+
 def _check_manager_file(content: bytes, path: str) -> str:
     """Log the warnings about a manager's file. Return the manager's cluster name, or "" if it could not start."""
     from agents.host.local import LocalHost
     from etcdmanager.config._former_names import keep_former_names
     from etcdmanager.config.flags import _list_warnings, _read_document, load_manager_config
 
-    text = content.decode(errors="replace")
     try:
-        config = load_manager_config([f"--config={path}"], environment={}, read_text=lambda _: text)
-    except SpecError:
+        config = load_manager_config([f"--config={path}"], environment={}, read_text=_read_text)
+    except AgentError:
         log_once(path, map(str, _read_document(content, where=path).warnings))
         return ""
     config = none_on_error(AgentError, lambda: keep_former_names(config, LocalHost())) or config
@@ -84,7 +103,7 @@ def read_recorder_settings(etcd: str, *, root: Path = Path("/")) -> tuple[Mappin
 
     path = _recorder_file_path(etcd, root)
     try:
-        variables = parse_environment_file(read_user_file(path))
+        variables = expand_path_variables(parse_environment_file(read_user_file(path)))
     except OSError:
         return {}, {}
     log_once(str(path), _check_recorder_file(etcd, root=root))

@@ -50,7 +50,8 @@ def load(text: str, *argv: str) -> ManagerConfig:
         ("  daily-backups-retention: 9d", "did you mean ETCD_MANAGER_DAILY_BACKUPS_RETENTION under env?"),
         ("  status-file:\n    no-deltas: true", "flags.status-file.no-deltas; move it under flags"),
         ("  cluster-name: b", "line 5: ignoring flags.cluster-name, because line 6 sets the same key"),
-        ("  env-file: /e", "pass --env-file on the command line"),
+        ("  config: /e", "pass --config on the command line"),
+        ("  key-file: /a\n  backup-encryption-key-file: /b", "flags.backup-encryption-key-file is the same setting"),
         ("env: {ETCD_NAME: a}", "the manager controls the member's identity and data location"),
         ("  peers: b=10.0.0.2:2380", "did you mean b=10.0.0.2?"),
         ("S3_SECRET=hunter2: x", "ignoring the unknown key S3_SECRET=…"),
@@ -70,7 +71,7 @@ def test_variables_of_etcd_and_stores_and_merge_keys_get_no_warning() -> None:
     "typed",
     [
         "backup-encryption-key-file: /k\nrequire-encryption: true",
-        "  key-file: /k",
+        "  encryption-key-file: /k",
         "  require-encryptoin: true",
         "encryption: {keys: /k}",
         "env: {ETCD_MANAGER_KEY_FILE: /k}",

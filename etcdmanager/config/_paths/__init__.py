@@ -1,0 +1,1 @@
+"""The paths in the settings of a manager."""

@@ -1,0 +1,258 @@
+"""Tests for settings that a literal reading would get wrong: retention periods, `~`, option names and huge files."""
+
+from __future__ import annotations
+
+import argparse
+import os
+import re
+from dataclasses import replace
+from datetime import timedelta
+from pathlib import Path
+
+import pytest
+import yaml
+
+from agents._user_input.retention import COPY_VARIABLES, KEEP_ALL_PERIOD, PRIMARY_VARIABLES
+from agents.cli.parser import Parser
+from agents.errors import AgentError, NotFoundError, SpecError
+from agents.exit_codes import ExitCode
+from agents.host.local import LocalHost
+from agents.host.user_files import read_user_file
+from agents.kube._grace_period import parse_period
+from agents.stores.url import open_store
+from etcdmanager.cli import run_command_line
+from etcdmanager.commands import record, run
+from etcdmanager.config._former_names import keep_former_names
+from etcdmanager.config._recorder_variables import RECORDER_VARIABLES, check_recorder_file
+from etcdmanager.config.flags import FLAGS, TUNABLES, ManagerFlagKind, describe_ignored_variables, load_manager_config
+from etcdmanager.config.spec import ManagerConfig
+from etcdmanager.config.variables import variable_for_flag
+from etcdmanager.daemon.recording import etcdctl_settings
+from etcdmanager.operations.target.node_settings import read_local_settings
+from etcdmanager.stored.backups.formats.encryption_keys import read_key_file
+
+HOURLY, DAILY = PRIMARY_VARIABLES
+REQUIRED = {"cluster-name": "etcd", "backup-store": "/store"}
+
+
+def render(flags: dict[str, object] | None = None, env: dict[str, str] | None = None) -> str:
+    return yaml.safe_dump({"kind": "EtcdManagerConfig", "flags": REQUIRED | (flags or {}), "env": env or {}})
+
+
+def load(*argv: str, flags: dict[str, object] | None = None, env: dict[str, str] | None = None) -> ManagerConfig:
+    def read_text(path: str) -> str:
+        files = {"/config": render(flags, env), "/env": "ETCD_MANAGER_GRPC_PORT=7\n"}
+        if path not in files:
+            raise NotFoundError(f"cannot read {path}")
+        return files[path]
+
+    return load_manager_config(["--config=/config", *argv], environment={}, read_text=read_text)
+
+
+def parse_record_options(*argv: str) -> tuple[Parser, argparse.Namespace]:
+    parser = Parser()
+    record.configure(parser)
+    return parser, parser.parse_args(argv)
+
+
+@pytest.fixture
+def home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    monkeypatch.setenv("HOME", str(tmp_path / "home"))
+    monkeypatch.chdir(tmp_path)
+    return tmp_path / "home"
+
+
+@pytest.mark.parametrize("variable", [name for name in TUNABLES if "RETENTION" in name])
+@pytest.mark.parametrize(
+    ("typed", "advice"),
+    [
+        ("6m", "180d"),
+        ("'6 m'", "180d"),
+        ("6ms", "180d"),
+        ("24m", "730d"),
+        ("1y6m", "545d"),
+        ("0", "100y"),
+        ("0d", "1h"),
+    ],
+)
+def test_doubtful_retention_keeps_all_backups_with_a_warning(variable: str, typed: str, advice: str) -> None:
+    config = load(env={variable: typed})
+    [warning] = config.warnings
+
+    assert getattr(config, TUNABLES[variable]) == KEEP_ALL_PERIOD
+    assert variable in warning
+    assert advice in warning
+    assert len(check_recorder_file(f"{variable}={typed}\n".encode(), where="f")) == 1
+
+
+@pytest.mark.parametrize("typed", ["84m", "12h"])
+def test_daily_retention_below_a_day_keeps_all_backups_unless_the_hourly_one_is_as_short(typed: str) -> None:
+    assert load(env={DAILY: typed}).daily_retention == KEEP_ALL_PERIOD
+
+
+@pytest.mark.parametrize(("hourly", "daily", "hours"), [("90m", "1440m", 24), ("2h", "2h", 2), ("7d", "1d", 24)])
+def test_deliberately_short_retention_is_applied(hourly: str, daily: str, hours: int) -> None:
+    config = load(env={HOURLY: hourly, DAILY: daily})
+    assert (config.daily_retention, config.warnings) == (timedelta(hours=hours), ())
+
+
+@pytest.mark.parametrize(("typed", "advice"), [("6M", "180d"), ("6 months", "180d"), ("90", "90d")])
+def test_invalid_retention_is_reported_with_the_right_spelling(typed: str, advice: str) -> None:
+    with pytest.raises(SpecError) as refused:
+        load(env={DAILY: typed})
+    assert advice in str(refused.value)
+    assert advice in describe_ignored_variables(load(env={COPY_VARIABLES[1]: typed}))[0]
+
+
+def test_recorder_keeps_all_backups_in_both_stores_if_retention_is_doubtful(caplog: pytest.LogCaptureFixture) -> None:
+    _, arguments = parse_record_options("--backup-store=/s", "--endpoints=http://a:1", "--daily-backups-retention=6m")
+    settings = record._parse_settings(arguments)
+
+    assert settings.retention.daily == settings.copy_retention.daily == KEEP_ALL_PERIOD
+    assert "180d" in caplog.text
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "prune --daily 6m",
+        "prune --daily 6M",
+        "prune --hourly 6m --daily 6m",
+        "prune --hourly 6m --daily 1y",
+        "keep latest --for 6m",
+        "backup-now --keep 6m",
+    ],
+)
+def test_command_refuses_months_with_the_right_spelling(
+    line: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    assert run_command_line([*line.split(), f"--backup-store={tmp_path}"]) == ExitCode.USAGE
+    assert "write 180d" in capsys.readouterr().err
+
+
+def test_grace_period_of_years_and_months_is_invalid() -> None:
+    with pytest.raises(SpecError, match="545d"):
+        parse_period("1y6m")
+
+
+def test_every_option_in_the_help_of_run_has_the_same_effect_in_the_file(capsys: pytest.CaptureFixture[str]) -> None:
+    run.main(["--help"])
+    kinds = dict(re.findall(r"^--(\S+) +(\S+)", capsys.readouterr().out.partition("\n\nEach")[0], re.MULTILINE))
+    samples = {"boolean": "true", "number": "7", "duration": "7m", "seeds": "a=10.0.0.1", "key": "ec", "file": "/env"}
+    samples[ManagerFlagKind.STATIC.value] = '{"etcdVersion": "3.5.16", "nodes": [{"id": "a", "ip": ["10.0.0.1"]}]}'
+    needs = {"require-encryption": ["--key-file=/k"], "backup-copy-keys": ["--backup-copy-store=/copy"]}
+
+    assert len(kinds) == len(FLAGS)
+    for name in kinds.keys() - {"config"}:
+        value = samples.get(kinds[name], "/somewhere")
+        in_file = load(*needs.get(name, ()), flags={name: yaml.safe_load(value)})
+        assert in_file == load(*needs.get(name, ()), f"--{name}={value}"), name
+        assert in_file.warnings == (), name
+
+
+def test_every_option_of_record_has_a_variable_unless_it_belongs_to_the_command_line() -> None:
+    parser, _ = parse_record_options()
+    # The unit's instance name gives --etcd. A takeover is confirmed once, and must not stay in a file.
+    exempt = {"--help", "--etcd", "--adopt-cluster"}
+    for action in parser._actions:
+        names = [option.removeprefix("--") for option in action.option_strings]
+        names += ["backup-encryption-key-file"] if "key-file" in names else []
+        has_variable = any(variable_for_flag(n) in RECORDER_VARIABLES or n in etcdctl_settings.FLAGS for n in names)
+        assert has_variable or exempt.intersection(action.option_strings), names
+
+
+def test_missing_env_file_in_the_file_is_only_a_warning() -> None:
+    config = load(flags={"env-file": "/missing"})
+    assert config == load()
+    assert config.warnings == ("/config: ignoring flags.env-file: cannot read /missing",)
+
+
+def test_commands_read_the_key_file_and_env_file_that_the_file_names(home: Path, tmp_path: Path) -> None:
+    (tmp_path / "env").write_text("AWS_CA_BUNDLE=~/ca\n")
+    (tmp_path / "config").write_text(render({"key-file": "~/keys", "env-file": f"{tmp_path}/env"}))
+    flags, variables = read_local_settings("main", f"{tmp_path}/config", needed=True)
+
+    assert (flags["backup-encryption-key-file"], variables) == (f"{home}/keys", {"AWS_CA_BUNDLE": f"{home}/ca"})
+
+
+@pytest.mark.parametrize(
+    "name", [flag.name for flag in FLAGS if re.search("-(dir|file|store|spool|base)$|binaries", flag.name)]
+)
+def test_home_is_expanded_in_every_path_of_a_manager(name: str, home: Path) -> None:
+    if name in {"env-file", "log-file"}:
+        assert f"cannot read {home}/e" in load(flags={"env-file": "~/e"}).warnings[0]
+        return
+    expected = load(f"--{name}={home}/x")
+    assert load(f"--{name}=~/x") == load(flags={name: "~/x"}) == expected
+    assert load(flags={name: None}, env={variable_for_flag(name): '"~/x"'}) == expected
+
+
+def test_home_is_expanded_in_options_and_stores_but_not_in_passwords(home: Path) -> None:
+    _, arguments = parse_record_options("--cacert=~/ca", "--backup-store=file://~/s", "--password=~/p")
+
+    assert (arguments.cacert, arguments.backup_store, arguments.password) == (f"{home}/ca", f"file://{home}/s", "~/p")
+    assert open_store("~/s", environment={}).url == f"file://{home}/s"
+    assert load(env={"OS_PASSWORD": "~/p"}).environment == {"OS_PASSWORD": "~/p"}
+
+
+@pytest.mark.parametrize("source", ["file", "command line"])
+def test_member_stays_in_the_literal_directory_that_an_earlier_release_used(source: str, home: Path) -> None:
+    config = load(flags={"data-dir": "~/etcd"}) if source == "file" else load("--data-dir=~/etcd")
+    assert keep_former_names(config, LocalHost()) == replace(config, data_dir=f"{home}/etcd")
+
+    Path("~/etcd").mkdir(parents=True)
+    Path("~/etcd/myid").write_text("a")
+    kept = keep_former_names(config, LocalHost())
+
+    assert kept.data_dir == "~/etcd"
+    assert kept.warnings[0].startswith(f"data-dir: using ./~/etcd instead of {home}/etcd")
+
+
+def test_literal_pki_directory_is_kept_until_the_expanded_one_exists(home: Path) -> None:
+    config = load("--pki-dir=~/pki", "--data-dir=/data")
+    Path("~/pki").mkdir(parents=True)
+    assert keep_former_names(config, LocalHost()).pki_dir == "~/pki"
+    (home / "pki").mkdir(parents=True)
+    assert keep_former_names(config, LocalHost()).pki_dir == f"{home}/pki"
+
+
+@pytest.mark.usefixtures("home")
+def test_variable_that_earlier_releases_ignored_does_not_move_the_data() -> None:
+    config = load(flags={"data-dir": "/data"}, env={"ETCD_MANAGER_DATA_DIR": "~/etcd"})
+    assert config.data_dir == "/data"
+    assert "absolute path" in describe_ignored_variables(config)[0]
+
+
+@pytest.mark.parametrize("kind", ["sparse", "endless", "directory"])
+def test_oversized_file_is_refused(kind: str, tmp_path: Path) -> None:
+    with (tmp_path / "sparse").open("wb") as file:
+        file.truncate(10 << 30)
+    path = {"sparse": f"{tmp_path}/sparse", "endless": "/dev/zero", "directory": str(tmp_path)}[kind]
+    readers = [
+        LocalHost().read,
+        read_key_file,
+        lambda path: run.main([f"--config={path}"]),
+        lambda path: run.main([f"--env-file={path}"]),
+        lambda path: read_local_settings("main", path, needed=True),
+    ]
+    if kind != "directory":
+        readers.append(lambda path: open_store("gs://b", environment={"GOOGLE_APPLICATION_CREDENTIALS": path}))
+    for read in readers:
+        with pytest.raises(AgentError, match="directory" if kind == "directory" else "larger than 16 MiB"):
+            read(path)
+
+
+def test_pipe_is_readable_twice_and_the_rest_of_an_oversized_one_is_never_returned() -> None:
+    reading, writing = os.pipe()
+    os.write(writing, b"abc")
+    os.close(writing)
+    assert LocalHost().read(f"/dev/fd/{reading}") == LocalHost().read(f"/dev/fd/{reading}") == b"abc"
+
+    oversized, writing = os.pipe()
+    os.write(writing, b"abc")
+    os.close(writing)
+    for _ in range(2):
+        with pytest.raises(OSError, match="larger than"):
+            read_user_file(Path(f"/dev/fd/{oversized}"), max_bytes=2)
+    os.close(reading)
+    os.close(oversized)
