@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Sequence
 from datetime import UTC, datetime, timedelta
 
@@ -29,8 +30,8 @@ def resolve_retention(target: Target, *, hourly: timedelta | None, daily: timede
     if retention.daily < retention.hourly and (hourly is not None or daily is not None):
         # Reject a daily retention that is shorter than the hourly retention. The hourly rule would still keep the
         # backups, so shortening only --daily would unexpectedly delete nothing.
-        hourly_text = format_age(retention.hourly)
-        daily_text = format_age(retention.daily)
+        hourly_text = _format_period(retention.hourly)
+        daily_text = _format_period(retention.daily)
         if daily is None:
             hint = f"pass both options: --hourly {hourly_text} --daily {hourly_text}"
         else:
@@ -41,6 +42,11 @@ def resolve_retention(target: Target, *, hourly: timedelta | None, daily: timede
         message = f"hourly retention ({hourly_text}) must not be longer than daily retention ({daily_text})"
         raise SpecError(message, code="usage", hint=hint)
     return retention
+
+
+def _format_period(period: timedelta) -> str:
+    """Format a period so that the options accept it. They refuse 6m, which may mean months."""
+    return re.sub(r"m$", "min", format_age(period))
 
 
 def _read_local_retention(target: Target) -> RetentionPolicy:

@@ -86,7 +86,7 @@ def test_doubtful_retention_keeps_all_backups_with_a_warning(variable: str, type
 
 
 @pytest.mark.parametrize("typed", ["84m", "12h"])
-def test_daily_retention_below_a_day_keeps_all_backups_unless_the_hourly_one_is_as_short(typed: str) -> None:
+def test_daily_retention_below_a_day_keeps_all_backups(typed: str) -> None:
     assert load(env={DAILY: typed}).daily_retention == KEEP_ALL_PERIOD
 
 

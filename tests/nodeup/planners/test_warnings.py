@@ -18,6 +18,7 @@ from nodeup.planners.parts import build_running_unit
 from nodeup.planners.warnings import collect_plan_warnings
 from nodeup.resources.kinds import AnyResource
 from tests.fakes.plan_context import by_id, file_text, plan_context
+from tests.nodeup.planners.control_plane import control_plane, etcd_pod
 
 KUBELET_CONFIG = "/var/lib/kubelet/kubelet.conf"
 
@@ -31,6 +32,13 @@ def _planned(context: PlanContext) -> tuple[tuple[AnyResource, ...], str]:
 
 def _with_file(path: str) -> PlanContext:
     return plan_context(config={"FileAssets": [{"name": "mine", "path": path, "content": "mine"}]})
+
+
+def test_backup_retention_that_may_mean_months_gets_a_warning() -> None:
+    pod = etcd_pod("main", "--backup-store=s3://b/main", "--volume-provider=external", "--volume-tag=c--main--")
+    pod["spec"]["containers"][0]["env"] = [{"name": "ETCD_MANAGER_DAILY_BACKUPS_RETENTION", "value": "6m"}]
+    warnings = collect_plan_warnings(control_plane(manifests={"main": pod}), ())
+    assert any(text.startswith("etcd main: keeping ALL backups") and "180d" in text for text in warnings)
 
 
 def test_valid_specification_has_no_warnings() -> None:
