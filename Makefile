@@ -145,7 +145,7 @@ crash-matrix: $(VENV) $(ETCD)  #: kill each agent at every durable step and reru
 soak: $(VENV) $(ETCD)  #: inject random faults into three managers for MINUTES (default 10); more fault types as root
 	SOAK_MINUTES=$(MINUTES) $$(test "$$(id -u)" = 0 && echo unshare --net --mount) $(PYTEST) -s tests/soak
 
-bench: $(VENV) $(ETCD)  #: measure the figures in docs/benchmarks.md (needs root)
+bench: $(VENV) $(ETCD)  #: compare with the peers, and fail on a regression from docs/benchmarks.md (needs root)
 	$(PYTHON) benchmarks/all.py
 
 ##@ Build

@@ -8,8 +8,7 @@ with stubs for kubelet and containerd, and a real etcd) and reruns nodeup's unit
 machine with the first machine's cache. All times are measured for the systemd unit, which is the same on every machine.
 Results are medians and ranges over the rounds.
 
-Exits non-zero if a run with no changes misses its target or takes over 0.8 times upstream's time. time_to_ready.py has
-the target for a new machine. Requires root and takes five minutes.
+Requires root and takes five minutes.
 """
 
 from __future__ import annotations
@@ -26,6 +25,7 @@ from pathlib import Path
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
 from agents.cli.tables import format_table
+from benchmarks.published import Figure, has_regressed
 from benchmarks.rounds import alternate, summarize, summarize_ratios
 from benchmarks.single_file import build_executable, package_nodeup
 from tests.machines.control_plane_node import ControlPlaneNode
@@ -45,10 +45,10 @@ class UnitRunTiming:
 
 #: The timings of one program in one round, by measurement.
 Round = Mapping[str, UnitRunTiming]
-#: The measurements in the order in which they run, each with its target in seconds.
-TARGET_SECONDS: Mapping[str, float | None] = {
-    "first apply, packages present, assets from the network": None,
-    "apply with no changes": 3.0,
+#: The measurements in the order in which they run, each with its published figure, if it has one.
+MEASUREMENTS: Mapping[str, Figure | None] = {
+    "first apply, packages present, assets from the network": Figure.FIRST_APPLY,
+    "apply with no changes": Figure.APPLY_WITHOUT_CHANGES,
     "first apply, packages present, assets cached": None,
     "of which until kubelet starts": None,
 }
@@ -77,18 +77,16 @@ def main() -> int:
         sides += [(package_nodeup(Path(kops), Path(directory)), theirs)] if kops else []
         for executable, rounds in alternate(sides, options.rounds):
             rounds.append(measure_nodeup(executable, options.runs))
-    rows = [build_row(name, [one[name] for one in ours], [one[name] for one in theirs]) for name in TARGET_SECONDS]
-    print(format_table(("seconds", "ours", "CPU", "upstream", "CPU", "ratio", "target", ""), rows))
-    return sum(row[-1] == "MISSED" for row in rows)
-
-
-def build_row(name: str, ours: list[UnitRunTiming], theirs: list[UnitRunTiming]) -> tuple[str, ...]:
-    """Return a row of the results table. `theirs` is empty if upstream was not measured."""
-    target = TARGET_SECONDS[name]
-    ratio = summarize_ratios((run.seconds for run in ours), (run.seconds for run in theirs)) if theirs else None
-    is_missed = target and (compute_median(ours).seconds > target or (ratio and ratio.median > 0.8))
-    verdict = (str(ratio or ""), str(target or ""), "MISSED" if is_missed else "")
-    return (name, *format_runs(ours), *format_runs(theirs), *verdict)
+    rows = []
+    ratios = {}
+    for name, figure in MEASUREMENTS.items():
+        own = [one[name] for one in ours]
+        other = [one[name] for one in theirs]
+        ratio = summarize_ratios((run.seconds for run in own), (run.seconds for run in other)) if other else None
+        rows.append((name, *format_runs(own), *format_runs(other), str(ratio or "")))
+        ratios[figure] = ratio.median if ratio else None
+    print(format_table(("seconds", "ours", "CPU", "upstream", "CPU", "ratio"), rows))
+    return sum(has_regressed(figure, ratio) for figure, ratio in ratios.items() if figure)
 
 
 def format_runs(runs: list[UnitRunTiming]) -> tuple[str, str]:
@@ -109,7 +107,7 @@ def compute_median(runs: list[UnitRunTiming]) -> UnitRunTiming:
 
 def measure_nodeup(executable: Path, runs: int) -> Round:
     """Return the timings for each measurement, using the nodeup build in the directory `executable`."""
-    network, nothing, cached, kubelet = TARGET_SECONDS
+    network, nothing, cached, kubelet = MEASUREMENTS
     with Bed("bench") as bed:
         machine = boot_machine(bed, executable)
         values = {network: read_last_run(machine)}

@@ -6,8 +6,6 @@
 Uses one member over TLS on loopback and a directory store, all on one file system. `etcdctl snapshot save` writes the
 database uncompressed and checks its trailing SHA-256. `backup-now` compresses it to a ninth of its size, writes it,
 reads it back and checks every page. The two take turns to go first, and the results are medians and ranges.
-
-Exits non-zero if the median ratio exceeds 1.2.
 """
 
 from __future__ import annotations
@@ -28,6 +26,7 @@ from pathlib import Path
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
 from agents.host.local import LocalHost
+from benchmarks.published import Figure, has_regressed
 from benchmarks.restore import fill_cluster, run_etcd_manager
 from benchmarks.rounds import Spread, alternate, summarize, summarize_ratios
 from etcdmanager.daemon.member.tls.certificates import CLIENTS_CA, issue_etcd_client_keypair, load_ca
@@ -71,7 +70,7 @@ def main() -> int:
         if options.json
         else "\n".join(f"{name:<28} {value}" for name, value in vars(figures).items())
     )
-    return int(figures.ratio.median > 1.2)
+    return int(has_regressed(Figure.BACKUP, figures.ratio.median))
 
 
 async def measure(group: ManagerGroup, keys: int, value_bytes: int, runs: int, load: float) -> BackupResults:

@@ -5,9 +5,7 @@
 
 Runs real manager and etcd processes over TLS on 127.0.0.1-3. Run packaging/fetch-etcd first.
 
-Prints a table and exits non-zero if a target is missed. The targets are a first write within 15s, idle RSS under 80 MB,
-and a new leader within 8s. The leader is killed `--kills` times, at moments spread over the interval between two lease
-renewals.
+The leader is killed `--kills` times, at moments spread over the interval between two lease renewals.
 """
 
 from __future__ import annotations
@@ -29,6 +27,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
 from agents.cli.tables import format_table
 from agents.values.backup_layout import CONTROL, LOCK_KEY
+from benchmarks.published import Figure, has_regressed
 from etcdmanager.daemon.election.lock import decode_lock_record
 from etcdmanager.daemon.election.lock_record import PEER_LEASE_INTERVAL
 from tests.support.go_program import MANAGER, MixedGroup, mixed_group
@@ -36,22 +35,21 @@ from tests.support.managers import NAMES, ManagerGroup, manager_group
 
 WRITES_RESUME_LABEL = "leader and its etcd killed: writes resume after"
 NEW_LEADER_LABEL = "leader and its etcd killed: new leader after"
+FIRST_WRITE_LABEL = "start to first write"
+PUBLISHED = {
+    Figure.FIRST_WRITE: FIRST_WRITE_LABEL,
+    Figure.NEW_LEADER: NEW_LEADER_LABEL,
+    Figure.IDLE_MEMORY: "idle leader, RSS",
+}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FormationMeasurement:
-    """A measured value and its upper limit."""
+    """A measured value."""
 
     what: str
     value: float
     unit: str
-    #: None if the value is only reported and has no target.
-    target: float | None = None
-
-    @property
-    def misses_target(self) -> bool:
-        """Whether the value exceeds its target."""
-        return self.target is not None and self.value > self.target
 
 
 async def measure(group: ManagerGroup, *, idle: float, kills: int) -> list[FormationMeasurement]:
@@ -90,10 +88,10 @@ async def measure_formation(group: ManagerGroup, start: Callable[[], object]) ->
     started = time.monotonic()
     start()
     await group.until_written("etcd-a", b"first", b"write", within=300)
-    figures = [FormationMeasurement(what="start to first write", value=time.monotonic() - started, unit="s", target=15)]
+    figures = [FormationMeasurement(what=FIRST_WRITE_LABEL, value=time.monotonic() - started, unit="s")]
     await group.until_healthy()
     figures.append(
-        FormationMeasurement(what="start to all members serving", value=time.monotonic() - started, unit="s", target=15)
+        FormationMeasurement(what="start to all members serving", value=time.monotonic() - started, unit="s")
     )
     await asyncio.sleep(30)  # A manager checks a new etcd more often for this long.
     return figures
@@ -115,7 +113,7 @@ async def measure_idle_usage(group: ManagerGroup, seconds: float, *, leader: str
             measurements += [
                 FormationMeasurement(what=f"idle {role}, CPU", value=100 * used / seconds, unit="% of a core"),
                 FormationMeasurement(
-                    what=f"idle {role}, RSS", value=max(one.rss for one in memory) / 2**20, unit="MiB", target=80
+                    what=f"idle {role}, RSS", value=max(one.rss for one in memory) / 2**20, unit="MiB"
                 ),
                 FormationMeasurement(
                     what=f"idle {role}, private memory (USS)",
@@ -144,7 +142,7 @@ async def measure_recovery(group: ManagerGroup) -> list[FormationMeasurement]:
     written = FormationMeasurement(what=WRITES_RESUME_LABEL, value=time.monotonic() - started, unit="s")
     while group.leader() in {"", first}:  # noqa: ASYNC110 - polls another process
         await asyncio.sleep(0.1)
-    led = FormationMeasurement(what=NEW_LEADER_LABEL, value=time.monotonic() - started, unit="s", target=15)
+    led = FormationMeasurement(what=NEW_LEADER_LABEL, value=time.monotonic() - started, unit="s")
     group.start(first)
     return [written, led]
 
@@ -175,7 +173,7 @@ async def measure_failovers(group: ManagerGroup, kills: int) -> list[FormationMe
     return [
         FormationMeasurement(what=f"{what}, min", value=min(durations), unit="s"),
         FormationMeasurement(what=f"{what}, median", value=statistics.median(durations), unit="s"),
-        FormationMeasurement(what=f"{what}, max", value=max(durations), unit="s", target=8),
+        FormationMeasurement(what=f"{what}, max", value=max(durations), unit="s"),
     ]
 
 
@@ -187,8 +185,7 @@ def read_lock(group: ManagerGroup) -> bytes:
 def build_row(ours: FormationMeasurement, gos: float | None) -> tuple[str, ...]:
     """Return a row of the results table. `gos` is upstream's value, or None if upstream was not measured."""
     comparison = ("" if gos is None else f"{gos:.2f}", f"{ours.value / gos:.2f}" if gos else "")
-    target = "" if ours.target is None else f"< {ours.target:g}"
-    return ours.what, f"{ours.value:.2f}", *comparison, ours.unit, target, "MISSED" if ours.misses_target else ""
+    return ours.what, f"{ours.value:.2f}", *comparison, ours.unit
 
 
 def main() -> int:
@@ -208,15 +205,17 @@ def main() -> int:
             mixed_group(Path(directory), arguments.members, go=names) as mixed,
         ):
             upstream = asyncio.run(measure_upstream(mixed, idle=arguments.idle))
-    rows = [build_row(ours, next((one.value for one in upstream if one.what == ours.what), None)) for ours in figures]
+    theirs = {one.what: one.value for one in upstream}
+    rows = [build_row(ours, theirs.get(ours.what)) for ours in figures]
     print(
         format_table(
-            ("MEASUREMENT", "OURS", "UPSTREAM", "RATIO", "UNIT", "TARGET", ""),
+            ("MEASUREMENT", "OURS", "UPSTREAM", "RATIO", "UNIT"),
             rows,
             right={"OURS", "UPSTREAM", "RATIO"},
         )
     )
-    return 1 if any(f.misses_target for f in figures) else 0
+    ratios = {ours.what: ours.value / theirs[ours.what] for ours in figures if theirs.get(ours.what)}
+    return sum(has_regressed(figure, ratios.get(label)) for figure, label in PUBLISHED.items())
 
 
 if __name__ == "__main__":

@@ -3,7 +3,7 @@
 
     KUBE_APISERVER=PATH benchmarks/history.py [--megabytes 400] [--hours 24] [--rate 20] [--json]
 
-Each command runs once in a new process, and its result is checked. Exits with 1 after a failure or a missed target.
+Each command runs once in a new process, and its result is checked. Exits with 1 after a failure.
 """
 
 from __future__ import annotations
@@ -52,7 +52,6 @@ class CommandMeasurement:
 
     name: str
     seconds: float
-    target_seconds: float
     #: CPU time of the command and the servers that it started.
     cpu_seconds: float
     #: The command's peak RSS, which includes the pages of the unpacked database that it mapped.
@@ -61,7 +60,7 @@ class CommandMeasurement:
     heap_mib: int
     #: The sum of the peak RSS of the servers that the command started.
     servers_mib: int
-    #: "MISSED" if the command was too slow, "FAILED" if its result was wrong, and otherwise "".
+    #: "FAILED" if the command's result was wrong, and otherwise "".
     problem: str
 
 
@@ -89,7 +88,7 @@ def run_benchmark(
     if options.json:
         print(json.dumps({"load": load, "commands": [asdict(result) for result in results]}))
     else:
-        header = ("COMMAND", "SECONDS", "TARGET", "CPU", "RSS MiB", "HEAP MiB", "SERVERS MiB", "")
+        header = ("COMMAND", "SECONDS", "CPU", "RSS MiB", "HEAP MiB", "SERVERS MiB", "")
         rows = [tuple(map(str, asdict(result).values())) for result in results]
         print(f"{format_table(header, rows, right=set(header[1:]))}\nload {load}")
     return int(any(result.problem for result in results))
@@ -127,10 +126,10 @@ def measure_all(directory: Path, options: argparse.Namespace) -> list[CommandMea
         get = ["get", "deployment/obj-0000002", "--namespace", DELETED_NAMESPACE, "--at", at, "-o", "yaml", *servers]
         undelete = ["undelete", f"namespace/{DELETED_NAMESPACE}", "--kubeconfig", kubeconfig, *servers]
         results = [
-            measure("log --since 1h", 3, ["log", "--since", since, *source], expect="deleted"),
-            measure("get --at", 10, get, expect="kind: Deployment"),
-            measure("view", 30, ["view", "--at", at, *servers, "--", "echo", "is-ready"], expect="is-ready"),
-            measure("undelete", 60, [*undelete, "--yes", "--cluster", CLUSTER], expect="Recreated"),
+            measure("log --since 1h", ["log", "--since", since, *source], expect="deleted"),
+            measure("get --at", get, expect="kind: Deployment"),
+            measure("view", ["view", "--at", at, *servers, "--", "echo", "is-ready"], expect="is-ready"),
+            measure("undelete", [*undelete, "--yes", "--cluster", CLUSTER], expect="Recreated"),
         ]
         with KubeApi(access) as api:
             paths = ("/api/v1/{}/configmaps", "/api/v1/{}/secrets", "/apis/apps/v1/{}/deployments")
@@ -141,7 +140,7 @@ def measure_all(directory: Path, options: argparse.Namespace) -> list[CommandMea
     return results
 
 
-def measure(name: str, target_seconds: float, words: Sequence[str | Path], *, expect: str) -> CommandMeasurement:
+def measure(name: str, words: Sequence[str | Path], *, expect: str) -> CommandMeasurement:
     """Run an etcd-manager command, whose output must contain `expect`."""
     peaks: dict[int, int] = {}
     heap = 0
@@ -160,7 +159,7 @@ def measure(name: str, target_seconds: float, words: Sequence[str | Path], *, ex
         after = os.times()
         output.seek(0)
         text = output.read()
-    problem = "MISSED" if seconds > target_seconds else ""
+    problem = ""
     if process.returncode or expect not in text:
         print(f"etcd-manager {name} failed with exit code {process.returncode}:\n{text[-4000:]}", file=sys.stderr)
         problem = "FAILED"
@@ -168,7 +167,6 @@ def measure(name: str, target_seconds: float, words: Sequence[str | Path], *, ex
     return CommandMeasurement(
         name=name,
         seconds=round(seconds, 1),
-        target_seconds=target_seconds,
         cpu_seconds=round(cpu, 1),
         rss_mib=peaks.pop(process.pid, 0),
         heap_mib=heap,

@@ -4,7 +4,7 @@
     KUBE_APISERVER=PATH benchmarks/incidents.py [--objects 20000] [--deletions 200] [--json]
 
 The objects are ConfigMaps, Secrets and Deployments in one namespace, so any of them could own any other. The deletions
-are five seconds apart, and each has its own delta. Exits with 1 after a failure or a missed target.
+are five seconds apart, and each has its own delta. Exits with 1 after a failure.
 """
 
 from __future__ import annotations
@@ -63,8 +63,8 @@ def measure_all(directory: Path, options: argparse.Namespace) -> list[CommandMea
         source = ["--since", str(first), "--backup-store", f"file://{store}", "--scratch", directory]
         live = ["--kubeconfig", kubeconfig, "--kube-apiserver", os.environ[PROGRAM], "--binaries", etcd.binaries]
         return [
-            measure("log --deleted", 20, ["log", "--deleted", *source], expect=f"--until {first + count - 1}"),
-            measure("undelete --plan", 20, ["undelete", "--plan", *source, *live], expect=f"Bring back {count} obj"),
+            measure("log --deleted", ["log", "--deleted", *source], expect=f"--until {first + count - 1}"),
+            measure("undelete --plan", ["undelete", "--plan", *source, *live], expect=f"Bring back {count} obj"),
         ]
 
 

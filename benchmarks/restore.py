@@ -8,7 +8,8 @@ on a control-plane node would. A client writes continuously, and its first write
 measurement. Every key is then compared with the original. The managers and the command use the single-file executable.
 
 As a baseline, the same snapshot is restored with etcdutl alone (`bare_restore.py`) for the same number of members. The
-two alternate `--times` times so that background load affects both equally, and the medians are reported.
+two alternate `--times` times so that background load affects both equally, and the medians are reported. With
+GO_ETCD_MANAGER, upstream then restores the same backup once (`upstream_restore.py`).
 """
 
 from __future__ import annotations
@@ -36,13 +37,15 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
 from benchmarks.bare_restore import BaselineTiming, measure_baseline_restore
 from benchmarks.eager_client import write_until_revision_exceeds
+from benchmarks.published import Figure, has_regressed
 from benchmarks.single_file import install_executable
+from benchmarks.upstream_restore import measure_upstream_restore
 from etcdmanager.stored.control.receipt import RestoreReceipt
+from tests.support.go_program import MANAGER
 from tests.support.managers import ManagerGroup, manager_group
 
 #: The amount by which a restore bumps the revision.
 REVISION_BUMP = 1_000_000_000
-TARGET_BASELINE_RATIO = 1.3
 SETTLE_SECONDS = 8
 #: Fragments that resemble the content of typical Kubernetes objects.
 OBJECT_FRAGMENTS = [
@@ -85,7 +88,7 @@ class RestoreResults:
 
 
 def main() -> int:
-    """Run the benchmark and return 0 if the target is met and every key was restored."""
+    """Run the benchmark and return 0 if every key was restored and no ratio has regressed."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--keys", type=int, default=200_000)
     parser.add_argument("--value-bytes", type=int, default=1850)
@@ -111,11 +114,31 @@ def main() -> int:
             options.logs.write_text(
                 "".join(f"--- {manager.name}\n{manager.log()}" for manager in group.managers.values())
             )
+        upstream = measure_upstream(group) if os.environ.get(MANAGER) else None
     for figures in results:
         print(json.dumps(asdict(figures)) if options.json else format_results(figures))
     if not options.json:
         print(format_medians(results))
-    return 0 if statistics.median(figures.times_bare for figures in results) <= TARGET_BASELINE_RATIO else 1
+    restore = statistics.median(figures.times_bare for figures in results)
+    outage = statistics.median(figures.outage_times_bare for figures in results)
+    seconds = statistics.median(figures.enter_to_first_write for figures in results)
+    ratios = {
+        Figure.RESTORE: seconds / upstream if upstream else None,
+        Figure.RESTORE_AGAINST_ETCDUTL: restore,
+        Figure.RESTORE_OUTAGE: outage,
+    }
+    return sum(has_regressed(figure, ratio) for figure, ratio in ratios.items())
+
+
+def measure_upstream(group: ManagerGroup) -> float:
+    """Stop the managers, and return the seconds that upstream takes to restore the same backup once."""
+    group.stop_all()
+    backup = group.directory / "store/backups/etcd/main" / find_newest_receipt(group).backup
+    directory = group.directory / "upstream"
+    directory.mkdir()
+    seconds = asyncio.run(measure_upstream_restore(backup, directory, members=len(group.names), key=b"key/00000000"))
+    print(f"upstream, to the first write  {seconds:.2f}", file=sys.stderr)
+    return seconds
 
 
 def format_medians(found: list[RestoreResults]) -> str:

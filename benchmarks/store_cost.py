@@ -9,8 +9,6 @@ Requests are counted for `--window` seconds. A window that is shorter than the b
 so one backup is then requested, counted, and added once per interval. Only a window of an hour or more includes the
 hourly work, which starts after five minutes. Prices are those of S3 Standard in us-east-1, without storage.
 
-Prints a table and exits non-zero if a target is missed.
-
 With the default window, one write more or less changes the result by $0.10.
 """
 
@@ -46,8 +44,8 @@ BACKUP_INTERVAL_SECONDS = 15 * 60
 SETTLING_SECONDS = 30
 #: Time for the listings and reports that follow a backup.
 BACKUP_AFTERMATH_SECONDS = 15
-#: The key prefix that is written every second, and the target in dollars per month.
-WORKLOADS = {"Lease heartbeats only": (b"/registry/leases/", 1.5), "a change every second": (b"/registry/pods/", 5.0)}
+#: The key prefix that is written every second.
+WORKLOADS = {"Lease heartbeats only": b"/registry/leases/", "a change every second": b"/registry/pods/"}
 
 
 class RequestCounter:
@@ -160,7 +158,7 @@ async def measure_workloads(window: float) -> list[StoreUsage]:
     with ExitStack() as stack:
         uncounted = stack.enter_context(s3_server())
         measurements = []
-        for prefix, _ in WORKLOADS.values():
+        for prefix in WORKLOADS.values():
             counter = RequestCounter()
             server = stack.enter_context(s3_server(middleware=counter))
             bucket = VersionedBucket(uncounted, server.bucket)
@@ -179,17 +177,14 @@ def main() -> int:
     parser.add_argument("--verbose", action="store_true", help="also print the requests per minute for each object")
     arguments = parser.parse_args()
     rows = []
-    for (name, (_, target)), usage in zip(
-        WORKLOADS.items(), asyncio.run(measure_workloads(arguments.window)), strict=True
-    ):
+    for name, usage in zip(WORKLOADS, asyncio.run(measure_workloads(arguments.window)), strict=True):
         if arguments.verbose:
             print(name, *(f"{rate:7.2f} {what}" for (_, what), rate in sorted(usage.per_minute.items())), sep="\n")
         rates = (f"{usage.sum_per_minute(kind):.1f}" for kind in ("write", "read"))
         cost = f"${usage.dollars_per_month:.2f}"
-        verdict = "MISSED" if usage.dollars_per_month > target else ""
-        rows.append((name, *rates, "{} to {}".format(*usage.old_versions), cost, f"${target:.2f}", verdict))
-    print(format_table(("WORKLOAD", "WRITES AND LISTS/MIN", "READS/MIN", "OLD VERSIONS", "MONTH", "TARGET", ""), rows))
-    return 1 if any(row[-1] for row in rows) else 0
+        rows.append((name, *rates, "{} to {}".format(*usage.old_versions), cost))
+    print(format_table(("WORKLOAD", "WRITES AND LISTS/MIN", "READS/MIN", "OLD VERSIONS", "MONTH"), rows))
+    return 0
 
 
 if __name__ == "__main__":

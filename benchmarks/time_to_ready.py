@@ -10,7 +10,7 @@ packaging/user_data.py, which downloads and runs nodeup as kops' script does.
 nodeup, the assets and the images come through one link, whose bandwidth all connections share, and which delays each
 request by 100 ms. Requests to the control plane and to the state store are not delayed.
 
-Exits non-zero if the pod takes over 0.6 times upstream's time. Requires root and takes about eight minutes.
+Requires root and takes about eight minutes.
 """
 
 from __future__ import annotations
@@ -28,6 +28,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
 from agents.cli.tables import format_table
 from benchmarks.distant_site import DistantSite
+from benchmarks.published import Figure, has_regressed
 from benchmarks.rounds import alternate, summarize, summarize_ratios
 from benchmarks.single_file import build_executable, package_nodeup
 from tests.aws.kubernetes_api import ApiError, KubernetesApi, is_ready
@@ -41,7 +42,6 @@ from tests.machines.harness.shell import eventually
 from tests.machines.harness.site import BUCKET, CLUSTER, S3_ENVIRONMENT
 
 FIRST_POD = "a workload pod runs, s"
-TARGET_RATIO = 0.6
 _UNITS = {"nodeup's service starts, s": "kops-configuration.service", "kubelet starts, s": "kubelet.service"}
 _FIRST_WORKER_NUMBER = 20
 
@@ -75,8 +75,9 @@ def main() -> int:
     print(format_table(("control plane", "ours"), [(name, f"{value:.2f}") for name, value in control_plane.items()]))
     print(f"The network plugin's image has {site.network_plugin.compressed_bytes / 1e6:.0f} MB.")
     rows = [build_row(name, ours, theirs) for name in ours[0]]
-    print(format_table(("worker", "ours", "upstream", "ratio", "target", ""), rows))
-    return sum(row[-1] == "MISSED" for row in rows)
+    print(format_table(("worker", "ours", "upstream", "ratio"), rows))
+    ratio = summarize_ratios(*([boot[FIRST_POD] for boot in side] for side in (ours, theirs))) if theirs else None
+    return int(has_regressed(Figure.FIRST_POD, ratio.median if ratio else None))
 
 
 def build_row(name: str, ours: Sequence[Boot], theirs: Sequence[Boot]) -> tuple[str, ...]:
@@ -84,11 +85,8 @@ def build_row(name: str, ours: Sequence[Boot], theirs: Sequence[Boot]) -> tuple[
     own = [boot[name] for boot in ours]
     other = [boot[name] for boot in theirs]
     if not other:
-        return name, str(summarize(own)), "", "", "", ""
-    ratio = summarize_ratios(own, other)
-    target = str(TARGET_RATIO) if name == FIRST_POD else ""
-    verdict = "MISSED" if target and ratio.median > TARGET_RATIO else ""
-    return name, str(summarize(own)), str(summarize(other)), str(ratio), target, verdict
+        return name, str(summarize(own)), "", ""
+    return name, str(summarize(own)), str(summarize(other)), str(summarize_ratios(own, other))
 
 
 class Cluster:

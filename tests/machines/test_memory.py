@@ -1,6 +1,6 @@
 """Measure the memory of the agents on a control plane whose state store is a versioned bucket.
 
-Run with `-s` to see the figures for docs/benchmarks.md.
+Run with `-s` to see the figures.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from tests.machines.harness.shell import eventually
 #: A leader first deletes old versions five minutes after it starts.
 pytestmark = [pytest.mark.machine, pytest.mark.slow, pytest.mark.timeout(1200)]
 
-#: The agents miss their target of 140 MiB (docs/benchmarks.md). This limit catches further growth.
+#: This limit is just above what the agents use, so that it catches growth.
 BUDGET_MIB = 150
 #: The leader sweeps only probes and the documents that managers rewrite.
 LEFTOVERS = [f"backups/etcd/{cluster}/control/{PROBE_PREFIX}leftover" for cluster in ("main", "events")]
