@@ -17,6 +17,7 @@ from agents.errors import DeadlineError, SpecError, TransientError
 from agents.host.distribution import Distribution
 from agents.host.protocol import Host
 from agents.waiting import delays_within, retry
+from nodeup._internal.path_options import make_path_absolute
 from nodeup.render.systemd_unit import quote_environment_value
 
 log = logging.getLogger(__name__)
@@ -39,8 +40,6 @@ RestartPreventExitStatus=3 4
 """
 #: Distributions with a systemd older than 244, which rejects `Restart=` in a oneshot unit.
 _DISTRIBUTIONS_WITHOUT_RESTART = frozenset({"al2", "alma8", "debian10", "rhel8", "rocky8"})
-#: Options that name a file or directory.
-_PATH_OPTIONS = frozenset({"conf", "cache", "facts"})
 
 #: Environment variables to copy from user data into the unit's environment, as (trigger variable, variables to copy)
 #: pairs. The variables are copied only if the trigger variable is set.
@@ -130,7 +129,7 @@ def build_exec_command(argv: Sequence[str], environment: Mapping[str, str]) -> t
     args = [arg for arg in argv[1:] if arg.lstrip("-").split("=")[0] != "install-systemd-unit"]
     return (
         str(path),
-        *(_make_path_absolute(arg, previous_arg) for arg, previous_arg in zip(args, ("", *args), strict=False)),
+        *(make_path_absolute(arg, previous_arg) for arg, previous_arg in zip(args, ("", *args), strict=False)),
     )
 
 
@@ -203,16 +202,6 @@ def retry_install(attempt: Callable[[], None], clock: Clock) -> None:
         sleep=clock.sleep,
         on_wait=lambda error: log.warning("cannot install %s, retrying: %s", UNIT, error),
     )
-
-
-def _make_path_absolute(arg: str, previous_arg: str) -> str:
-    """Return a command-line argument with its path, if it has one, made absolute. URLs are left unchanged."""
-    name, equals, value = arg.partition("=")
-    if equals and name.lstrip("-") in _PATH_OPTIONS and "://" not in value:
-        return f"{name}={Path(value).absolute()}"
-    if previous_arg.lstrip("-") in _PATH_OPTIONS and "://" not in arg:
-        return str(Path(arg).absolute())
-    return arg
 
 
 def _quote_if_needed(value: str) -> str:

@@ -23,6 +23,8 @@ from agents.host.os_errors import convert_os_error, translate_os_errors
 from agents.host.protocol import CommandResult, FileKind, FileStat
 from agents.host.user_files import read_user_file
 
+#: These files have a higher size limit. They grow with the machine or the site, for example to 100,000 mounts.
+_SYSTEM_TABLES = ("/proc/", "/etc/hosts", "/etc/passwd", "/etc/group")
 #: Timeout for acquiring a directory lock. A process holds the lock only to write a file or two, so a longer wait means
 #: that the process is stuck.
 _LOCK_TIMEOUT = timedelta(seconds=10)
@@ -46,8 +48,7 @@ class LocalHost:
 
     def read(self, path: str) -> bytes:
         """Return a file's content. Use `read_chunks` for a file that may be larger than a document."""
-        # The kernel's tables grow with the machine, for example to 100,000 mounts.
-        max_bytes = MAX_DOCUMENT_BYTES * (16 if path.startswith("/proc/") else 1)
+        max_bytes = MAX_DOCUMENT_BYTES * (16 if path.startswith(_SYSTEM_TABLES) else 1)
         with translate_os_errors("read", path):
             return read_user_file(Path(path), max_bytes=max_bytes)
 

@@ -20,8 +20,8 @@ from typing import TYPE_CHECKING
 
 from agents.host.user_files import read_user_file
 from agents.stores._buckets.clients import BucketClients
-from agents.stores._internal.client_options import CONNECT_TIMEOUT, build_retry_options, build_service_options
 from agents.stores._credentials.s3 import build_credential_options
+from agents.stores._internal.client_options import CONNECT_TIMEOUT, build_retry_options, build_service_options
 from agents.stores.objects import ObjectStore
 from agents.stores.protocol import REQUEST_TIMEOUT
 from agents.stores.s3_regions import build_s3_endpoint, fetch_bucket_region

@@ -48,7 +48,7 @@ def open_store(url: str, *, environment: Mapping[str, str], patience: timedelta 
     if not separator:
         scheme = "file"
         rest = url
-    refuse_oversized_files(environment if scheme in _REMOTE_SCHEMES else {})
+    refuse_oversized_files({} if scheme == "file" else environment)
     match scheme:
         case "file":
             return _open_local_store(url, rest)

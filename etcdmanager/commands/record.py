@@ -20,7 +20,7 @@ from etcdmanager.config._internal.recorder_variables import check_recorder_envir
 from etcdmanager.config.spec import DEFAULT_BACKUP_INTERVAL
 from etcdmanager.config.variables import variable_for_flag
 from etcdmanager.daemon.recording.settings import RecorderSettings
-from etcdmanager.operations.target.node_settings import _check_recorder_file
+from etcdmanager.operations.target._internal.recorder_file import check_local_recorder
 from etcdmanager.operations.target.selection import STORE_VARIABLE
 from etcdmanager.stored.backups.formats.key_sources import create_key_source
 from etcdmanager.stored.backups.storage.retention import RetentionPolicy
@@ -69,7 +69,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
 
 def _log_ignored_settings(etcd: str, key_file: str) -> None:
     """Log the mistakes in the environment and in the unit's file, whose invalid lines do not reach the environment."""
-    in_file = _check_recorder_file(etcd, key_file=key_file)
+    in_file = check_local_recorder(etcd, key_file=key_file)
     in_environment = [
         warning
         for warning in check_recorder_environment(os.environ, key_file=key_file)

@@ -15,11 +15,11 @@ from agents.host.user_files import read_user_file
 from agents.service.logging_setup import configure_logging
 from etcdmanager.config._internal.former_names import keep_former_names
 from etcdmanager.config._internal.ignored_settings import UNENCRYPTED
+from etcdmanager.config._internal.warnings import list_warnings
 from etcdmanager.config.flags import (
     FLAGS,
     ManagerFlag,
     ManagerFlagKind,
-    _list_warnings,
     list_ignored_flags,
     load_manager_config,
     require_data_location,
@@ -44,7 +44,7 @@ def main(argv: Sequence[str]) -> ExitCode:
     require_data_location(config)
     _log_ignored_flags(config)
     config = keep_former_names(config, LocalHost())
-    for warning in _list_warnings(config):
+    for warning in list_warnings(config):
         log.log(logging.ERROR if warning == UNENCRYPTED else logging.WARNING, "%s", warning)
     from etcdmanager.run import run_manager
 

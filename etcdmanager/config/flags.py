@@ -41,8 +41,8 @@ from etcdmanager.config._internal.ignored_settings import (
     suggest_variable,
 )
 from etcdmanager.config._internal.manager_file import FileSettings, ManagerFile, read_manager_file
-from etcdmanager.config._paths.home import KEPT_PATH_FLAGS, expand_flags, expand_variables, find_unknown_users
 from etcdmanager.config._internal.peers import check_peer_ports, parse_peers
+from etcdmanager.config._paths.home import KEPT_PATH_FLAGS, expand_flags, expand_variables, find_unknown_users
 from etcdmanager.config.go_flags import KLOG_BOOLEANS, KLOG_TEXTS, split_command_line
 from etcdmanager.config.metrics import default_metrics_listener
 from etcdmanager.config.spec import KeyKind, ManagerConfig, StaticConfig
@@ -327,13 +327,21 @@ def parse_go_flags(argv: Sequence[str]) -> dict[str, tuple[str, ...]]:
 
 
 def parse_config_document(
-    text: str | bytes, *, where: str, overrides: Mapping[str, str] | None = None
+    text: str | bytes,
+    *,
+    where: str,
+    overrides: Mapping[str, str] | None = None,
+    warn: Callable[[str], None] | None = None,
 ) -> tuple[dict[str, tuple[str, ...]], dict[str, str]]:
     """Return a configuration file's flags, with overrides from its variables applied, and the variables themselves.
 
-    `overrides` holds the variables of the env-file.
+    `overrides` holds the variables of the env-file. `warn` is called for each part of the file that has no effect.
     """
-    return _resolve_file(_read_document(text, where=where).typed, overrides or {})
+    file = _read_document(text, where=where)
+    if warn is not None:
+        for warning in file.warnings:
+            warn(str(warning))
+    return _resolve_file(file.typed, overrides or {})
 
 
 def _resolve_file(
@@ -620,12 +628,6 @@ def load_manager_config(
         ),
         former_names={name: former[name][-1] for name in _NAMES if name in former and former[name] != flags.get(name)},
     )
-
-
-def _list_warnings(config: ManagerConfig) -> tuple[str, ...]:
-    """Return a log line for each setting that does not have the intended effect."""
-    variables = (f"ignoring unused environment variable {text}" for text in describe_ignored_variables(config))
-    return (*variables, *config.warnings)
 
 
 def parse_static_config(text: str) -> StaticConfig:

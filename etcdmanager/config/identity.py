@@ -18,16 +18,14 @@ from agents.host.boot_mounts import find_missing_mount
 from agents.host.os_errors import translate_os_errors
 from agents.host.protocol import Host
 from agents.host.reading import read_text_if_exists
+from etcdmanager.config._internal.data_directory import LOCK_NAME, MYID, was_used_before
 from etcdmanager.config.spec import ManagerConfig
 
-#: Upstream's peer ID file. It is written once, and read if neither a flag nor the volume provides the ID.
-_MYID = "myid"
 #: The lock file in the data directory. Only this project's managers keep it open.
-LOCK_FILE = "manager.lock"
+LOCK_FILE = LOCK_NAME
 #: The marker file that protokube writes at the root of a volume (docs/reference/contracts.md). If it is missing, the
 #: volume is not mounted.
 _VOLUME_MARKER = ".etcd-volume.json"
-_STATE = "state"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -51,7 +49,7 @@ def read_identity(config: ManagerConfig, host: Host) -> ManagerIdentity:
     peer_id = peer_id or _read_stored_id(host, data_dir)
     if not peer_id:
         raise NotFoundError(
-            f"{data_dir} has no {_MYID} file, so its manager has no peer ID yet",
+            f"{data_dir} has no {MYID} file, so its manager has no peer ID yet",
             hint="the manager writes this file when it starts",
         )
     return _build_identity(config, peer_id, data_dir)
@@ -95,7 +93,7 @@ def _resolve_directory_and_id(config: ManagerConfig, host: Host) -> tuple[str, s
         )
     # Skip the check for an unmounted disk if the directory comes from protokube's volume file, because that volume has
     # already been verified at its mount point.
-    if not config.volume_file and not _was_used_before(host, data_dir) and (disk := find_missing_mount(data_dir)):
+    if not config.volume_file and not was_used_before(host, data_dir) and (disk := find_missing_mount(data_dir)):
         # With `nofail` or a long fsck, the disk may be mounted after the manager starts. The empty directory under the
         # mount point would look like a member that has lost its data.
         raise TransientError(
@@ -148,23 +146,15 @@ def _read_volume_file(host: Host, path: str) -> tuple[str, str]:
     return mount_point, as_str(volume.get("member"), where=f"{path}: member")
 
 
-def _was_used_before(host: Host, data_dir: str) -> bool:
-    """Return whether a manager has used this data directory before.
-
-    For such a directory, an /etc/fstab entry that is not mounted is treated as a leftover and does not block startup.
-    """
-    return any(host.stat(f"{data_dir}/{name}") is not None for name in (LOCK_FILE, _MYID, _STATE))
-
-
 def _read_stored_id(host: Host, data_dir: str) -> str:
     """Return the peer ID in `<data-dir>/myid`, or "" if there is none."""
-    return read_text_if_exists(host, f"{data_dir}/{_MYID}").strip()
+    return read_text_if_exists(host, f"{data_dir}/{MYID}").strip()
 
 
 def _create_id(host: Host, data_dir: str) -> str:
     """Generate, store and return a peer ID of 22 random characters, as upstream does."""
     new_id = secrets.token_urlsafe(16)
-    host.write(f"{data_dir}/{_MYID}", new_id.encode(), mode=0o644)
+    host.write(f"{data_dir}/{MYID}", new_id.encode(), mode=0o644)
     return new_id
 
 

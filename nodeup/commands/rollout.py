@@ -1,6 +1,6 @@
 """The `nodeup rollout` command line, which upgrades and reconfigures a running cluster in place.
 
-Start reading at `_roll_out` in `rollout_start`, which plans and starts a rollout. `rollout_control` shows and controls
+Start reading at `_rollout.start`, which plans and starts a rollout. `_rollout.control` shows and controls
 one. This module defines the options and runs the two internal subcommands.
 """
 

@@ -132,7 +132,12 @@ ALLOWED_IMPORTERS = {
         "nodeup/assets/*.py",
     ),
     "systemd": ("agents/service/systemd.py",),
-    "yaml": ("agents/codec/documents.py", "agents/codec/go_yaml.py", "agents/codec/_settings/spelled_yaml.py"),
+    "yaml": (
+        "agents/codec/documents.py",
+        "agents/codec/_internal/loading.py",
+        "agents/codec/go_yaml.py",
+        "agents/codec/_settings/spelled_yaml.py",
+    ),
 }
 
 #: For stores and clouds, the modules that other code may import. All other modules of these packages are adapters.

@@ -27,7 +27,8 @@ ORDER = {
     "etcdmanager/daemon": "election member leader status recording",
     "etcdmanager/operations": "target backup_queries maintenance doctor monitoring recovery backup_admin",
     "nodeup": """
-        paths _internal.fallback _internal.activity _internal.spare_keys data cri spec render bootstrap resources engine
+        paths _internal.fallback _internal.path_options _internal.activity _internal.spare_keys
+        data cri spec render bootstrap resources engine
         assets facts run_context planners _early_pulls load _internal.takeover approval bundle certificates status
         session run explain reset support doctor
         install cluster commands manual cli

@@ -19,9 +19,10 @@ from datetime import timedelta
 from enum import Enum, auto
 
 from agents.codec._internal.keys import normalize_key
+from agents.codec._internal.loading import load_yaml_documents, only_document
 from agents.codec._settings.key_suggestions import Key, suggest_key
 from agents.codec._settings.spelled_values import SpelledEntry, SpelledMapping, SpelledScalar
-from agents.codec.documents import _load_yaml_documents, _only_document, as_mapping
+from agents.codec.documents import as_mapping
 from agents.codec.fields import get_document_fields
 from agents.values.durations import format_go_duration, parse_human_duration
 
@@ -94,7 +95,7 @@ def read_settings(text: str | bytes, shape: Keys, *, where: str) -> SettingsFile
     """
     from agents.codec._settings.spelled_yaml import SpellingLoader
 
-    spelled = _only_document(_load_yaml_documents(text, SpellingLoader, where=where), where=where)
+    spelled = only_document(load_yaml_documents(text, SpellingLoader, where=where), where=where)
     reader = _Reader(shape, where, keeps_text=True)
     return SettingsFile(
         document=as_mapping(reader.read(spelled, shape, ""), where=where),

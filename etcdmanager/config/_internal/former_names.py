@@ -14,8 +14,9 @@ from dataclasses import replace
 from agents.codec.documents import dump_json, try_parse_json_object
 from agents.host.protocol import Host
 from agents.host.reading import read_text_if_exists
+from etcdmanager.config._internal.data_directory import was_used_before
 from etcdmanager.config._paths.home import KEPT_PATH_FLAGS, describe_literal_path, find_literal_path
-from etcdmanager.config.identity import _was_used_before, resolve_data_directory
+from etcdmanager.config.identity import resolve_data_directory
 from etcdmanager.config.spec import ManagerConfig
 
 _RECORD = "names.json"
@@ -31,11 +32,11 @@ def keep_former_names(config: ManagerConfig, host: Host) -> ManagerConfig:
     if not former:
         return config
     kept = {}
-    if "data-dir" in former and _was_used_before(host, former["data-dir"]):
+    if "data-dir" in former and was_used_before(host, former["data-dir"]):
         kept["data-dir"] = former["data-dir"]
     data_dir = kept.get("data-dir") or resolve_data_directory(config, host)
     typed = _list_names(config)
-    if _was_used_before(host, data_dir):
+    if was_used_before(host, data_dir):
         recorded = _read_record(host, data_dir)
         kept |= {flag: former[flag] for flag, name in typed.items() if flag in former and recorded.get(flag) != name}
     warnings = (
@@ -88,10 +89,10 @@ def _keep_literal_paths(config: ManagerConfig, host: Host) -> ManagerConfig:
 
 def _find_literal_data(host: Host, *, literal: str, expanded: str) -> str:
     """Return the directory in which an earlier release kept the member's data, or "" if there is none."""
-    if _was_used_before(host, literal):
+    if was_used_before(host, literal):
         return literal
     # systemd starts a service in /, whereas the operator's commands run anywhere.
-    is_under_root = not _was_used_before(host, expanded) and _was_used_before(host, f"/{literal}")
+    is_under_root = not was_used_before(host, expanded) and was_used_before(host, f"/{literal}")
     return f"/{literal}" if is_under_root else ""
 
 

@@ -14,8 +14,9 @@ from etcdmanager.daemon.status.advice import strip_kops_hints
 from etcdmanager.operations.doctor.examine import collect_doctor_view, run_diagnosis
 from etcdmanager.operations.doctor.time_limit import TimeLimit
 from etcdmanager.operations.doctor.view import DoctorView
+from etcdmanager.operations.target._internal.recorder_file import check_local_recorder
 from etcdmanager.operations.target.node_config import is_config_for_target
-from etcdmanager.operations.target.node_settings import _check_recorder_file, read_recorder_settings
+from etcdmanager.operations.target.node_settings import read_recorder_settings
 from etcdmanager.operations.target.store_urls import is_same_url
 from etcdmanager.operations.target.target import Target
 from etcdmanager.stored.control.url_hints import hint_for_empty_store
@@ -84,7 +85,7 @@ def _check_local_recorder(target: Target) -> tuple[str, ...]:
 
     # The recorder itself refuses an invalid value.
     of_etcdctl = none_on_error(SpecError, lambda: tuple(list_ignored_settings(merge_settings({}, variables))))
-    return (*_check_recorder_file(target.etcd), *(of_etcdctl or ()))
+    return (*check_local_recorder(target.etcd), *(of_etcdctl or ()))
 
 
 def _apply_fixes(target: Target, view: DoctorView, diagnosis: Diagnosis) -> tuple[list[str], list[str]]:

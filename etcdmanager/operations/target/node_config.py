@@ -13,7 +13,8 @@ from agents.host.os_errors import translate_os_errors
 from agents.host.user_files import read_user_file
 from agents.stores.url import open_store
 from etcdmanager.config._internal.former_names import keep_former_names
-from etcdmanager.config.flags import _list_warnings, load_manager_config
+from etcdmanager.config._internal.warnings import list_warnings
+from etcdmanager.config.flags import load_manager_config
 from etcdmanager.config.spec import ManagerConfig
 from etcdmanager.operations.target._internal.setting_warnings import log_once
 from etcdmanager.operations.target.node_settings import manager_config_path
@@ -44,7 +45,7 @@ def load_node_config(etcd: str, *, path: str = "") -> ManagerConfig | None:
     )
     # If the data directory is unavailable, the commands that need it report that.
     config = none_on_error(AgentError, lambda: keep_former_names(config, LocalHost())) or config
-    log_once(config_path, _list_warnings(config))
+    log_once(config_path, list_warnings(config))
     return config
 
 

@@ -10,6 +10,7 @@ from agents._user_input.home import expand_path_variables
 from agents.errors import AgentError, SpecError, none_on_error
 from agents.host.user_files import read_user_file
 from etcdmanager.config.spec import KOPS_CLUSTERS, with_secondary_store_overrides
+from etcdmanager.operations.target._internal.recorder_file import check_local_recorder, recorder_file_path
 from etcdmanager.operations.target._internal.setting_warnings import log_once
 from etcdmanager.operations.target.store_urls import is_same_url
 
@@ -84,15 +85,16 @@ def _check_manager_file(content: bytes, path: str) -> str:
     """Log the warnings about a manager's file. Return the manager's cluster name, or "" if it could not start."""
     from agents.host.local import LocalHost
     from etcdmanager.config._internal.former_names import keep_former_names
-    from etcdmanager.config.flags import _list_warnings, _read_document, load_manager_config
+    from etcdmanager.config._internal.warnings import list_warnings
+    from etcdmanager.config.flags import load_manager_config, parse_config_document
 
     try:
         config = load_manager_config([f"--config={path}"], environment={}, read_text=_read_text)
     except AgentError:
-        log_once(path, map(str, _read_document(content, where=path).warnings))
+        parse_config_document(content, where=path, warn=lambda warning: log_once(path, [warning]))
         return ""
     config = none_on_error(AgentError, lambda: keep_former_names(config, LocalHost())) or config
-    log_once(path, _list_warnings(config))
+    log_once(path, list_warnings(config))
     return config.cluster_name
 
 
@@ -101,29 +103,14 @@ def read_recorder_settings(etcd: str, *, root: Path = Path("/")) -> tuple[Mappin
     from etcdmanager.config.environment_file import parse_environment_file
     from etcdmanager.config.variables import variable_for_flag
 
-    path = _recorder_file_path(etcd, root)
+    path = recorder_file_path(etcd, root)
     try:
         variables = expand_path_variables(parse_environment_file(read_user_file(path)))
     except OSError:
         return {}, {}
-    log_once(str(path), _check_recorder_file(etcd, root=root))
+    log_once(str(path), check_local_recorder(etcd, root=root))
     names = ("backup-store", "backup-copy-store", "backup-encryption-key-file")
     return {name: variables.get(variable_for_flag(name), "") for name in names}, variables
-
-
-def _check_recorder_file(etcd: str, *, root: Path = Path("/"), key_file: str = "") -> tuple[str, ...]:
-    """Return the warnings about the file of this node's recorder, or none if there is no readable file."""
-    from etcdmanager.config._internal.recorder_variables import check_recorder_file
-
-    path = _recorder_file_path(etcd, root)
-    try:
-        return check_recorder_file(read_user_file(path), where=str(path), key_file=key_file)
-    except OSError:
-        return ()
-
-
-def _recorder_file_path(etcd: str, root: Path) -> Path:
-    return root / f"etc/node-agents/record-{etcd}.env"
 
 
 def environment_for_store(

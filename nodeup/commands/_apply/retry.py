@@ -16,12 +16,13 @@ from agents._pending_steps import read_pending_steps
 from agents.clock import Clock
 from agents.errors import AgentError, BusyError
 from agents.host.protocol import Host
+from nodeup._internal.path_options import make_path_absolute
 from nodeup.cluster.rollout.node.applied import has_running_task
 from nodeup.engine.diff import ResourceDiff
 from nodeup.engine.graph import Step, StepGraph
 from nodeup.engine.recorder import ChangeRecorder
 from nodeup.engine.selection import select_steps
-from nodeup.install import ENVIRONMENT_FILE, _make_path_absolute
+from nodeup.install import ENVIRONMENT_FILE
 from nodeup.paths import NODEUP_EXECUTABLE
 from nodeup.resources.protocol import RunContext
 from nodeup.resources.systemctl import query_systemctl
@@ -69,7 +70,7 @@ def schedule_retry(host: Host, clock: Clock, options: SessionOptions) -> None:
     ]
     try:
         query_systemctl(host, "stop", f"{_UNIT_PREFIX}*.timer")
-        host.run([_make_path_absolute(argument, "") for argument in argv], timeout=_TIMEOUT).require_success()
+        host.run([make_path_absolute(argument, "") for argument in argv], timeout=_TIMEOUT).require_success()
     except AgentError as error:
         log.warning("cannot schedule a retry of the pending steps, so run `nodeup apply` later: %s", error)
 

@@ -21,9 +21,11 @@ def log_misspelled_variables(environment: Mapping[str, str]) -> None:
     if not names:
         return
     from etcdmanager.config._internal.ignored_settings import check_variable_names
-    from etcdmanager.config.flags import _BY_VARIABLE, TUNABLES
+    from etcdmanager.config.flags import FLAGS, TUNABLES
+    from etcdmanager.config.variables import variable_for_flag
 
-    warnings = check_variable_names(names, (*TUNABLES, *_BY_VARIABLE), where="environment")
+    known = (*TUNABLES, *(variable_for_flag(flag.name) for flag in FLAGS))
+    warnings = check_variable_names(names, known, where="environment")
     log_once("", (str(item) for item in warnings if any(name in item.advice for name in _COMMAND_VARIABLES)))
 
 
