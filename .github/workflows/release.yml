@@ -1,8 +1,7 @@
 name: Release
 
 on:
-  push:
-    tags: ["v*"]
+  workflow_dispatch:
 
 permissions: {}
 
@@ -17,10 +16,8 @@ jobs:
         with:
           persist-credentials: false
 
-      - name: Check that the tag names the package version
-        run: |
-          grep --quiet --line-regexp --fixed-strings "version = \"${GITHUB_REF_NAME#v}\"" pyproject.toml ||
-            { echo "::error::the tag $GITHUB_REF_NAME does not match the version in pyproject.toml"; exit 1; }
+      - name: Read the package version
+        run: sed -n 's/^version = "\(.*\)"$/VERSION=v\1/p' pyproject.toml >> "$GITHUB_ENV"
 
       - name: Build
         env:
@@ -43,12 +40,12 @@ jobs:
           GH_TOKEN: ${{ github.token }}
         run: |
           release=$RUNNER_TEMP/shared/release
-          archive=$RUNNER_TEMP/node-agents-$GITHUB_REF_NAME.tar
+          archive=$RUNNER_TEMP/node-agents-$VERSION.tar
           (cd "$release" && sha256sum --check --strict --quiet SHA256SUMS)
           tar --create --file "$archive" --sort=name --mtime=@0 --owner=0 --group=0 --numeric-owner -C "$release" .
           mapfile -t files < <(find "$release" -maxdepth 1 -type f)
           notes="Unpack ${archive##*/} on a web server for \`nodeup rollout --agents\`, or over kops' files in a file
           repository. It lacks kops' images, so for KOPS_BASE_URL, run \`make release\` with KOPS=VERSION instead.
           CHANGELOG.md has the upgrade steps."
-          gh release create "$GITHUB_REF_NAME" --draft --verify-tag --title "$GITHUB_REF_NAME" \
+          gh release create "$VERSION" --draft --target "$GITHUB_SHA" --title "$VERSION" \
             --notes "${notes//$'\n'/ }" "$archive" "${files[@]}"

@@ -45,15 +45,18 @@ class Step:
 
 
 def list_release_steps() -> Iterator[Step]:
-    """Yield CI, two clusters of the real kops, and new samples of everything that is random."""
+    """Yield two clusters of the real kops, new samples of everything that is random, and CI.
+
+    A fix to the shipped code repeats every step, so those that CI does not run for each push come first.
+    """
     yield Step(name="lint type docs", command=(*_MAKE, "lint", "type", "docs"), reads_comments=True)
-    yield Step(name="ci", command=(".ci/run",))
+    for suite, files in RELEASE_FILES.items():
+        yield from _list_suite_steps(suite, files)
     yield _build_pytest_step("test-generated", f"--hypothesis-seed={SEED}", "--ignore=tests/simulator")
     yield _build_simulation_step(1_000)
     yield _build_crash_step("crash-matrix sample", "--sample=3")
     yield Step(name="fuzz", command=(*_MAKE, "fuzz"), sources=("tests/parsers/fuzz.py",))
-    for suite, files in RELEASE_FILES.items():
-        yield from _list_suite_steps(suite, files)
+    yield Step(name="ci", command=(".ci/run",))
 
 
 def list_long_steps() -> Iterator[Step]:

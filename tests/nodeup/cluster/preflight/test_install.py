@@ -33,7 +33,7 @@ pytestmark = pytest.mark.extended
 WITHOUT_INSTALLER = b"#!/bin/sh\n# nodeup, protokube, etcd-manager and etcd-manager-ctl in one file\n"
 EXECUTABLE = WITHOUT_INSTALLER + b"#=== installer ===\n"
 DIGEST = hashlib.sha256(EXECUTABLE).hexdigest()
-RELEASE = PinnedRelease(url="https://assets.example.com/0.6.0", digests={"amd64": DIGEST, "arm64": "b" * 64})
+RELEASE = PinnedRelease(url="https://assets.example.com/0.7.0", digests={"amd64": DIGEST, "arm64": "b" * 64})
 ITEM = build_user_data_item(render_script(RELEASE))
 WORKERS = "nodes-us-east-1a"
 
