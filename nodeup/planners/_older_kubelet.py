@@ -6,69 +6,16 @@ from collections.abc import Mapping
 
 from nodeup.planners._operator_text import is_mentioned_by_operator
 from nodeup.planners.context import PlanContext
+from nodeup.spec._kubelet.table import SETTINGS
 
 #: Matches the kubelet's environment file, its configuration file and its drop-in directory.
 _KUBELET_FILES = r"/etc/sysconfig/kubelet|/var/lib/kubelet/kubelet\.conf|kubelet\.service\.d"
 
-#: The fields of kubelet.conf that were flags up to kops 1.35, each with its flag. Source: the struct tags of
-#: KubeletConfigSpec, and nodeup/pkg/model/kubelet.go, in kops 1.35.
+#: The fields of kubelet.conf that were flags up to kops 1.35, each with its flag. The runtime's endpoint is not a
+#: setting of the kubelet in kops.
 _FORMER_FLAGS = {
-    "allowedUnsafeSysctls": "allowed-unsafe-sysctls",
-    "authentication.anonymous.enabled": "anonymous-auth",
-    "authentication.webhook.enabled": "authentication-token-webhook",
-    "authentication.x509.clientCAFile": "client-ca-file",
-    "authorization.mode": "authorization-mode",
-    "cgroupDriver": "cgroup-driver",
-    "cgroupRoot": "cgroup-root",
-    "clusterDNS": "cluster-dns",
-    "clusterDomain": "cluster-domain",
-    "containerLogMaxFiles": "container-log-max-files",
-    "containerLogMaxSize": "container-log-max-size",
+    **{setting.file_key: setting.former_flag for setting in SETTINGS if setting.former_flag},
     "containerRuntimeEndpoint": "container-runtime-endpoint",
-    "cpuCFSQuota": "cpu-cfs-quota",
-    "cpuCFSQuotaPeriod": "cpu-cfs-quota-period",
-    "cpuManagerPolicy": "cpu-manager-policy",
-    "enableDebuggingHandlers": "enable-debugging-handlers",
-    "enforceNodeAllocatable": "enforce-node-allocatable",
-    "eventRecordQPS": "event-qps",
-    "evictionHard": "eviction-hard",
-    "evictionMaxPodGracePeriod": "eviction-max-pod-grace-period",
-    "evictionMinimumReclaim": "eviction-minimum-reclaim",
-    "evictionPressureTransitionPeriod": "eviction-pressure-transition-period",
-    "evictionSoft": "eviction-soft",
-    "evictionSoftGracePeriod": "eviction-soft-grace-period",
-    "failSwapOn": "fail-swap-on",
-    "featureGates": "feature-gates",
-    "hairpinMode": "hairpin-mode",
-    "imageGCHighThresholdPercent": "image-gc-high-threshold",
-    "imageGCLowThresholdPercent": "image-gc-low-threshold",
-    "kernelMemcgNotification": "kernel-memcg-notification",
-    "kubeReserved": "kube-reserved",
-    "kubeReservedCgroup": "kube-reserved-cgroup",
-    "kubeletCgroups": "kubelet-cgroups",
-    "logging.format": "logging-format",
-    "maxPods": "max-pods",
-    "nodeStatusUpdateFrequency": "node-status-update-frequency",
-    "podCIDR": "pod-cidr",
-    "podPidsLimit": "pod-max-pids",
-    "protectKernelDefaults": "protect-kernel-defaults",
-    "readOnlyPort": "read-only-port",
-    "registerWithTaints": "register-with-taints",
-    "registryPullQPS": "registry-qps",
-    "resolvConf": "resolv-conf",
-    "rotateCertificates": "rotate-certificates",
-    "seccompDefault": "seccomp-default",
-    "serializeImagePulls": "serialize-image-pulls",
-    "staticPodPath": "pod-manifest-path",
-    "systemCgroups": "system-cgroups",
-    "systemReserved": "system-reserved",
-    "systemReservedCgroup": "system-reserved-cgroup",
-    "tlsCertFile": "tls-cert-file",
-    "tlsCipherSuites": "tls-cipher-suites",
-    "tlsMinVersion": "tls-min-version",
-    "tlsPrivateKeyFile": "tls-private-key-file",
-    "topologyManagerPolicy": "topology-manager-policy",
-    "volumePluginDir": "volume-plugin-dir",
 }
 
 

@@ -1,8 +1,8 @@
 """Convert the kubelet section of the node's configuration to kubelet's configuration file.
 
 This module contains only the mapping. `nodeup.planners.kubelet` decides the machine-specific values, such as
-distribution defaults and the pod limit for an instance type. Fields that are still passed as flags are in
-`nodeup.spec.flag_tables`.
+distribution defaults and the pod limit for an instance type. The table in `nodeup.spec._kubelet` states
+which settings are written, and when.
 
 The output includes the fields that Go's encoder for KubeletConfiguration (kubelet.config.k8s.io/v1beta1) prints even if
 they are zero. They have no effect, because kubelet treats zero as the default and flags override the file.
@@ -12,57 +12,16 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass
+from typing import Any, assert_never
 
 from agents.errors import SpecError
+from nodeup.spec._kubelet.setting import InFile, Setting, Type
+from nodeup.spec._kubelet.table import SETTINGS
 from nodeup.spec.flags import read_go_duration, read_list_items
 from nodeup.spec.kubelet_parsing import SEPARATORS, parse_eviction_pairs, split_taint
 from nodeup.spec.section import Section
 
-#: String fields that have the same name in the spec and in kubelet's file. They are omitted if empty.
-_STRINGS = (
-    "cgroupDriver",
-    "cgroupRoot",
-    "clusterDomain",
-    "containerLogMaxSize",
-    "cpuManagerPolicy",
-    "hairpinMode",
-    "kubeReservedCgroup",
-    "kubeletCgroups",
-    "podCIDR",
-    "systemCgroups",
-    "systemReservedCgroup",
-    "tlsMinVersion",
-    "topologyManagerPolicy",
-)
-#: Optional booleans. An absent field means kubelet's default, so false is written explicitly.
-_OPTIONAL_BOOLEANS = ("cpuCFSQuota", "enableDebuggingHandlers", "failSwapOn", "seccompDefault", "serializeImagePulls")
-#: Booleans that default to false. They are written only if true.
-_BOOLEANS = ("kernelMemcgNotification", "protectKernelDefaults", "rotateCertificates")
-#: Optional numbers. They are written even if 0.
-_OPTIONAL_NUMBERS = (
-    "containerLogMaxFiles",
-    "imageGCHighThresholdPercent",
-    "imageGCLowThresholdPercent",
-    "maxParallelImagePulls",
-    "podPidsLimit",
-    "registryPullQPS",
-)
-#: Numbers for which 0 means the default. They are omitted if 0.
-_NUMBERS = ("evictionMaxPodGracePeriod", "kubeAPIBurst", "maxPods", "nodeLeaseDurationSeconds", "readOnlyPort")
-_LISTS = ("allowedUnsafeSysctls", "tlsCipherSuites")
-_MAPS = ("kubeReserved", "systemReserved")
-#: Durations that are always written. An unset duration is written as "0s", which selects kubelet's default.
-_DURATIONS = (
-    "evictionPressureTransitionPeriod",
-    "imageMaximumGCAge",
-    "imageMinimumGCAge",
-    "nodeStatusReportFrequency",
-    "nodeStatusUpdateFrequency",
-    "shutdownGracePeriod",
-    "shutdownGracePeriodCriticalPods",
-)
-#: Duration fields that are always written as "0s" (kubelet's default), because their real values are passed as kubelet
-#: flags.
+#: Durations that Go's encoder prints as "0s" (kubelet's default). kops passes them as flags, or has no field for them.
 _ZERO_DURATIONS = (
     "cpuManagerReconcilePeriod",
     "fileCheckFrequency",
@@ -96,59 +55,77 @@ def build_kubelet_configuration(kubelet: Section, place: KubeletMachineOptions) 
     Raises:
         SpecError: If an eviction threshold, a taint or a feature gate cannot be parsed.
     """
-    anonymous = kubelet.boolean("anonymousAuth")
-    return {
+    document: dict[str, Any] = {
         "apiVersion": "kubelet.config.k8s.io/v1beta1",
         "kind": "KubeletConfiguration",
         "authentication": {
-            "anonymous": {} if anonymous is None else {"enabled": anonymous},
+            "anonymous": {},
             "webhook": {"cacheTTL": "0s", "enabled": kubelet.boolean("authenticationTokenWebhook") is not False},
             "x509": {"clientCAFile": place.client_ca_file},
         },
         "authorization": {
-            "mode": kubelet.text("authorizationMode", "Webhook"),
+            "mode": "Webhook",
             "webhook": {"cacheAuthorizedTTL": "0s", "cacheUnauthorizedTTL": "0s"},
         },
         "clusterDNS": list(read_list_items(kubelet, "clusterDNS")) or [""],
         "containerRuntimeEndpoint": place.container_runtime_endpoint,
         "tlsCertFile": place.tls_cert_file,
         "tlsPrivateKeyFile": place.tls_private_key_file,
-        "crashLoopBackOff": _drop_empty(
-            {"maxContainerRestartPeriod": read_go_duration(kubelet, "crashLoopBackOffMaxContainerRestartPeriod")}
-        ),
-        "memorySwap": _drop_empty({"swapBehavior": kubelet.text("memorySwapBehavior")}),
+        "crashLoopBackOff": {},
+        "memorySwap": {},
         "logging": {
             "flushFrequency": 0,
-            **_drop_empty({"format": kubelet.text("logFormat")}),
             "options": {"json": {"infoBufferSize": "0"}, "text": {"infoBufferSize": "0"}},
             "verbosity": 0,
         },
-        **{key: read_go_duration(kubelet, key, "0s") for key in _DURATIONS},
         **dict.fromkeys(_ZERO_DURATIONS, "0s"),
-        **_copy_plain_fields(kubelet),
         **_translate_fields(kubelet, place),
     }
+    for setting in SETTINGS:
+        if (value := _choose_value(kubelet, setting)) is not None:
+            *parents, name = setting.file_key.split(".")
+            mapping = document
+            for parent in parents:
+                mapping = mapping.setdefault(parent, {})
+            mapping[name] = value
+    return document
 
 
-def _copy_plain_fields(kubelet: Section) -> dict[str, object]:
-    """Return the optional fields that have the same name and meaning in the spec and in kubelet's file."""
-    return (
-        _drop_empty({key: kubelet.text(key) for key in _STRINGS})
-        | _drop_empty({"cpuCFSQuotaPeriod": read_go_duration(kubelet, "cpuCFSQuotaPeriod")})
-        | {key: kubelet.boolean(key) for key in _OPTIONAL_BOOLEANS if kubelet.has(key)}
-        | _drop_empty({key: kubelet.boolean(key) for key in _BOOLEANS})
-        | {key: kubelet.number(key) for key in _OPTIONAL_NUMBERS if kubelet.has(key)}
-        # An empty resolvConf stops pods from inheriting the machine's resolv.conf. An absent one selects kubelet's
-        # default.
-        | ({"resolvConf": kubelet.text("resolvConf")} if kubelet.has("resolvConf") else {})
-        | _drop_empty({key: kubelet.number(key) for key in _NUMBERS})
-        | _drop_empty({key: list(read_list_items(kubelet, key)) for key in _LISTS})
-        | _drop_empty({key: dict(kubelet.text_map(key)) for key in _MAPS})
-    )
+def _choose_value(kubelet: Section, setting: Setting) -> object | None:
+    """Return the value to copy to the file, or None if there is nothing to copy."""
+    match setting.file:
+        case InFile.NEVER | InFile.CUSTOM:
+            return None
+        case InFile.IF_SET:
+            return _read_value(kubelet, setting) if kubelet.has(setting.field) else None
+        case InFile.IF_NONZERO:
+            return _read_value(kubelet, setting) or None
+        case InFile.ALWAYS:
+            return read_go_duration(kubelet, setting.field, "0s")
+        case _:
+            assert_never(setting.file)
+
+
+def _read_value(kubelet: Section, setting: Setting) -> object | None:
+    match setting.type:
+        case Type.TEXT:
+            return kubelet.text(setting.field)
+        case Type.BOOLEAN:
+            return kubelet.boolean(setting.field)
+        case Type.NUMBER:
+            return kubelet.number(setting.field)
+        case Type.DURATION:
+            return read_go_duration(kubelet, setting.field) or None
+        case Type.LIST:
+            return list(read_list_items(kubelet, setting.field))
+        case Type.MAP:
+            return kubelet.text_map(setting.field)
+        case _:
+            assert_never(setting.type)
 
 
 def _translate_fields(kubelet: Section, place: KubeletMachineOptions) -> dict[str, object]:
-    """Return the optional fields whose name or format differs between the spec and kubelet's file."""
+    """Return the optional fields whose format differs between the spec and kubelet's file."""
     events = kubelet.number("eventQPS")
     if events is None:
         events = kubelet.number("eventRecordQPS")
@@ -162,8 +139,6 @@ def _translate_fields(kubelet: Section, place: KubeletMachineOptions) -> dict[st
             },
             "providerID": place.provider_id,
             "registerWithTaints": _parse_unique_taints(kubelet),
-            "staticPodPath": kubelet.text("podManifestPath"),
-            "volumePluginDir": kubelet.text("volumePluginDirectory"),
         }
     ) | ({} if events is None else {"eventRecordQPS": events})
 

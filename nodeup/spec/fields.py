@@ -7,13 +7,13 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 
+from nodeup.spec._kubelet.table import SETTINGS
 from nodeup.spec.flag_tables import (
     CONTAINERD,
     KUBE_API_SERVER,
     KUBE_CONTROLLER_MANAGER,
     KUBE_PROXY,
     KUBE_SCHEDULER,
-    KUBELET,
     LEADER_ELECTION,
     FlagField,
     FlagKind,
@@ -43,75 +43,7 @@ _RESOURCES: dict[str, Shape] = {
 #: kops writes these sections empty, so a field in one of them is new and meant for nodeup.
 _MARKER = FieldsSchema({})
 
-_KUBELET_CONFIG: dict[str, Shape] = {
-    "allowedUnsafeSysctls": TEXTS,
-    "anonymousAuth": Scalar.BOOLEAN,
-    "authenticationTokenWebhook": Scalar.BOOLEAN,
-    "authorizationMode": Scalar.TEXT,
-    "cgroupDriver": Scalar.TEXT,
-    "cgroupRoot": Scalar.TEXT,
-    "clientCAFile": Scalar.TEXT,
-    "clusterDNS": Scalar.TEXT,
-    "clusterDomain": Scalar.TEXT,
-    "containerLogMaxFiles": Scalar.NUMBER,
-    "containerLogMaxSize": Scalar.TEXT,
-    "cpuCFSQuota": Scalar.BOOLEAN,
-    "cpuCFSQuotaPeriod": Scalar.TEXT_OR_NUMBER,
-    "cpuManagerPolicy": Scalar.TEXT,
-    "crashLoopBackOffMaxContainerRestartPeriod": Scalar.TEXT_OR_NUMBER,
-    "DockerDisableSharedPID": Scalar.BOOLEAN,
-    "enableDebuggingHandlers": Scalar.BOOLEAN,
-    "enforceNodeAllocatable": Scalar.TEXT,
-    "eventQPS": Scalar.NUMBER,
-    "eventRecordQPS": Scalar.NUMBER,
-    "evictionHard": Scalar.TEXT,
-    "evictionMaxPodGracePeriod": Scalar.NUMBER,
-    "evictionMinimumReclaim": Scalar.TEXT,
-    "evictionPressureTransitionPeriod": Scalar.TEXT_OR_NUMBER,
-    "evictionSoft": Scalar.TEXT,
-    "evictionSoftGracePeriod": Scalar.TEXT,
-    "failSwapOn": Scalar.BOOLEAN,
-    "featureGates": TEXT_MAP,
-    "hairpinMode": Scalar.TEXT,
-    "imageGCHighThresholdPercent": Scalar.NUMBER,
-    "imageGCLowThresholdPercent": Scalar.NUMBER,
-    "imageMaximumGCAge": Scalar.TEXT_OR_NUMBER,
-    "kernelMemcgNotification": Scalar.BOOLEAN,
-    "kubeAPIBurst": Scalar.NUMBER,
-    "kubeReserved": TEXT_MAP,
-    "kubeReservedCgroup": Scalar.TEXT,
-    "kubeletCgroups": Scalar.TEXT,
-    "logFormat": Scalar.TEXT,
-    "maxParallelImagePulls": Scalar.NUMBER,
-    "maxPods": Scalar.NUMBER,
-    "memorySwapBehavior": Scalar.TEXT,
-    "nodeLeaseDurationSeconds": Scalar.NUMBER,
-    "nodeStatusReportFrequency": Scalar.TEXT_OR_NUMBER,
-    "nodeStatusUpdateFrequency": Scalar.TEXT_OR_NUMBER,
-    "podCIDR": Scalar.TEXT,
-    "podInfraContainerImage": Scalar.TEXT,
-    "podManifestPath": Scalar.TEXT,
-    "podPidsLimit": Scalar.NUMBER,
-    "protectKernelDefaults": Scalar.BOOLEAN,
-    "readOnlyPort": Scalar.NUMBER,
-    "registryPullQPS": Scalar.NUMBER,
-    "resolvConf": Scalar.TEXT,
-    "rotateCertificates": Scalar.BOOLEAN,
-    "seccompDefault": Scalar.BOOLEAN,
-    "serializeImagePulls": Scalar.BOOLEAN,
-    "shutdownGracePeriod": Scalar.TEXT_OR_NUMBER,
-    "shutdownGracePeriodCriticalPods": Scalar.TEXT_OR_NUMBER,
-    "systemCgroups": Scalar.TEXT,
-    "systemReserved": TEXT_MAP,
-    "systemReservedCgroup": Scalar.TEXT,
-    "taints": TEXTS,
-    "tlsCertFile": Scalar.TEXT,
-    "tlsCipherSuites": TEXTS,
-    "tlsMinVersion": Scalar.TEXT,
-    "tlsPrivateKeyFile": Scalar.TEXT,
-    "topologyManagerPolicy": Scalar.TEXT,
-    "volumePluginDirectory": Scalar.TEXT,
-}
+_KUBELET_CONFIG = {setting.field: _SHAPE_OF_KIND[FlagKind(setting.type.value)] for setting in SETTINGS}
 
 _CONTAINERD_CONFIG: dict[str, Shape] = {
     "configAdditions": MapSchema(Scalar.ANYTHING),
@@ -205,7 +137,7 @@ def _top_level_schema() -> dict[str, Shape]:
 def _component_sections_schema() -> dict[str, Shape]:
     return {
         "configStore": FieldsSchema({"base": Scalar.TEXT, "keypairs": Scalar.TEXT, "secrets": Scalar.TEXT}),
-        "KubeletConfig": FieldsSchema(_flag_fields_schema(KUBELET) | _KUBELET_CONFIG),
+        "KubeletConfig": FieldsSchema(_KUBELET_CONFIG),
         "KubeProxy": FieldsSchema(
             _flag_fields_schema(KUBE_PROXY) | _RESOURCES | {"image": Scalar.TEXT, "enabled": Scalar.BOOLEAN}
         ),

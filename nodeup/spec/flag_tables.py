@@ -10,6 +10,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 from enum import Enum
 
+from nodeup.spec._kubelet.table import SETTINGS
+
 
 class FlagKind(Enum):
     """The format in which a configuration value is written as a flag value."""
@@ -272,42 +274,10 @@ KUBE_PROXY = (
     FlagField("conntrackMin", "conntrack-min", FlagKind.NUMBER),
 )
 
-KUBELET = (
-    FlagField("apiServers", "api-servers", FlagKind.TEXT),
-    FlagField("bootstrapKubeconfig", "bootstrap-kubeconfig", FlagKind.TEXT),
-    FlagField("kubeconfigPath", "kubeconfig", FlagKind.TEXT),
-    FlagField("requireKubeconfig", "require-kubeconfig", FlagKind.BOOLEAN),
-    FlagField("logLevel", "v", FlagKind.NUMBER, omit="0"),
-    FlagField("hostnameOverride", "hostname-override", FlagKind.TEXT),
-    FlagField("seccompProfileRoot", "seccomp-profile-root", FlagKind.TEXT),
-    FlagField("allowPrivileged", "allow-privileged", FlagKind.BOOLEAN),
-    FlagField("registerNode", "register-node", FlagKind.BOOLEAN),
-    FlagField("networkPluginName", "network-plugin", FlagKind.TEXT),
-    FlagField("cloudProvider", "cloud-provider", FlagKind.TEXT),
-    FlagField("runtimeCgroups", "runtime-cgroups", FlagKind.TEXT),
-    FlagField("configureCbr0", "configure-cbr0", FlagKind.BOOLEAN),
-    FlagField("babysitDaemons", "babysit-daemons", FlagKind.BOOLEAN),
-    FlagField("nvidiaGPUs", "experimental-nvidia-gpus", FlagKind.NUMBER, optional=False, omit="0"),
-    FlagField("reconcileCIDR", "reconcile-cidr", FlagKind.BOOLEAN),
-    FlagField("registerSchedulable", "register-schedulable", FlagKind.BOOLEAN),
-    FlagField("nodeLabels", "node-labels", FlagKind.MAP),
-    FlagField("nonMasqueradeCIDR", "non-masquerade-cidr", FlagKind.TEXT),
-    FlagField("enableCustomMetrics", "enable-custom-metrics", FlagKind.BOOLEAN),
-    FlagField("networkPluginMTU", "network-plugin-mtu", FlagKind.NUMBER),
-    FlagField("imageMinimumGCAge", "image-minimum-gc-age", FlagKind.DURATION),
-    FlagField("imagePullProgressDeadline", "image-pull-progress-deadline", FlagKind.DURATION),
-    FlagField("runtimeRequestTimeout", "runtime-request-timeout", FlagKind.DURATION),
-    FlagField("volumeStatsAggPeriod", "volume-stats-agg-period", FlagKind.DURATION),
-    FlagField("experimentalAllowedUnsafeSysctls", "experimental-allowed-unsafe-sysctls", FlagKind.LIST),
-    FlagField("streamingConnectionIdleTimeout", "streaming-connection-idle-timeout", FlagKind.DURATION),
-    FlagField("rootDir", "root-dir", FlagKind.TEXT),
-    FlagField("authenticationTokenWebhookCacheTTL", "authentication-token-webhook-cache-ttl", FlagKind.DURATION),
-    FlagField("registryBurst", "registry-burst", FlagKind.NUMBER),
-    FlagField("housekeepingInterval", "housekeeping-interval", FlagKind.DURATION),
-    FlagField("eventBurst", "event-burst", FlagKind.NUMBER),
-    FlagField("enableCadvisorJsonEndpoints", "enable-cadvisor-json-endpoints", FlagKind.BOOLEAN),
-    FlagField("experimentalAllocatableIgnoreEviction", "experimental-allocatable-ignore-eviction", FlagKind.BOOLEAN),
-    FlagField("kubeAPIQPS", "kube-api-qps", FlagKind.NUMBER),
+KUBELET = tuple(
+    FlagField(setting.field, setting.flag, FlagKind(setting.type.value), setting.optional, setting.omit)
+    for setting in SETTINGS
+    if setting.flag
 )
 
 CONTAINERD = (

@@ -7,32 +7,18 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 from datetime import timedelta
-from types import MappingProxyType
 
 from agents.errors import SpecError
-from agents.values.durations import format_go_duration
+from agents.values.durations import format_go_duration, parse_go_duration
 from agents.values.versions import Version
+from nodeup.spec._kubelet.setting import Setting, Type
+from nodeup.spec._kubelet.table import SETTINGS
 from nodeup.spec.component_settings import try_read_duration
 from nodeup.spec.flags import format_quantity_as_decimal, read_list_items
 from nodeup.spec.kubelet_parsing import parse_taint
 from nodeup.spec.section import Section
 from nodeup.spec.value_checks import is_true, one_of
 
-#: Fields that require a feature gate. Each value is (gate, Kubernetes 1.x minor version that added the field, minor
-#: version from which the gate is enabled by default). Older kubelets ignore the field.
-_GATED_FIELDS: Mapping[str, tuple[str, int, int]] = MappingProxyType(
-    {
-        "cpuCFSQuotaPeriod": ("CustomCPUCFSQuotaPeriod", 12, 36),
-        "crashLoopBackOffMaxContainerRestartPeriod": ("KubeletCrashLoopBackOffMax", 32, 35),
-        "imageMaximumGCAge": ("ImageMaximumGCAge", 29, 30),
-        "memorySwapBehavior": ("NodeSwap", 22, 30),
-    }
-)
-#: The kubelet's default values for fields that require a feature gate. A field with its default value is accepted even
-#: if the gate is disabled.
-_UNGATED_DEFAULTS = MappingProxyType(
-    {"cpuCFSQuotaPeriod": timedelta(milliseconds=100), "imageMaximumGCAge": timedelta()}
-)
 #: The kubelet's default disk usage percentages at which image garbage collection stops (low) and starts (high).
 _GC_LOW = 80
 _GC_HIGH = 85
@@ -76,20 +62,26 @@ def find_kubelet_conflicts(kubelet: Section, version: Version) -> Iterator[str]:
 
 def _check_required_gates(kubelet: Section, version: Version) -> Iterator[str]:
     gates = kubelet.text_map("featureGates")
-    for key, (gate, added_in, default_since) in _GATED_FIELDS.items():
-        if (
-            not kubelet.text(key)
-            or not version.at_least(1, added_in)
-            or (key in _UNGATED_DEFAULTS and try_read_duration(kubelet, key) == _UNGATED_DEFAULTS[key])
-        ):
+    for setting in SETTINGS:
+        if setting.gate is None or not _needs_gate(kubelet, setting, version):
             continue
+        gate, default_since = setting.gate
         if not is_true(gates.get(gate, "")) and (
             gate in gates or not (version.at_least(1, default_since) or _enables_all_alpha_or_beta(gates))
         ):
             yield (
-                f"{key}: Kubernetes {version.major}.{version.minor} accepts this field only if the feature gate "
-                f"{gate} is enabled"
+                f"{setting.field}: Kubernetes {version.major}.{version.minor} accepts this field only if the feature "
+                f"gate {gate} is enabled"
             )
+
+
+def _needs_gate(kubelet: Section, setting: Setting, version: Version) -> bool:
+    """Return False if the kubelet ignores the setting, or if a duration has its default value."""
+    if not kubelet.text(setting.field) or not version.at_least(1, setting.added_in):
+        return False
+    if setting.type is Type.DURATION and setting.default:
+        return try_read_duration(kubelet, setting.field) != parse_go_duration(setting.default)
+    return True
 
 
 def _enables_all_alpha_or_beta(gates: Mapping[str, str]) -> bool:

@@ -11,6 +11,7 @@ from types import MappingProxyType
 
 from agents.errors import SpecError
 from agents.values.versions import Version
+from nodeup.spec._kubelet.table import SETTINGS
 from nodeup.spec.component_settings import TLS_CHECKS
 from nodeup.spec.flag_tables import KUBELET, FlagKind
 from nodeup.spec.flags import read_list_items
@@ -63,35 +64,15 @@ _SYSCTL = matching_pattern(
 
 _STRING_CHECKS: Mapping[str, ValueCheck] = MappingProxyType(
     {
-        "authorizationMode": one_of("Webhook", "AlwaysAllow"),
-        "cgroupDriver": one_of("systemd", "cgroupfs"),
+        **{setting.field: one_of(*setting.choices) for setting in SETTINGS if setting.choices},
         "containerLogMaxSize": check_quantity,
-        "cpuManagerPolicy": one_of("none", "static"),
-        "hairpinMode": one_of("promiscuous-bridge", "hairpin-veth", "none"),
-        "logFormat": one_of("text", "json"),
         "podManifestPath": check_absolute_path,
         "tlsMinVersion": TLS_CHECKS["tlsMinVersion"],
-        "topologyManagerPolicy": one_of("none", "best-effort", "restricted", "single-numa-node"),
         "volumePluginDirectory": check_absolute_path,
         # nodeup creates a systemd slice for each of these cgroups.
         "kubeletCgroups": check_slice_name,
         "runtimeCgroups": check_slice_name,
         "systemCgroups": check_slice_name,
-    }
-)
-#: Minimum and maximum values that the kubelet accepts. Fields without limits of their own are omitted.
-_NUMBER_RANGES: Mapping[str, tuple[int, int]] = MappingProxyType(
-    {
-        **dict.fromkeys(
-            ("eventBurst", "eventQPS", "eventRecordQPS", "kubeAPIQPS", "nodeLeaseDurationSeconds"), (0, 2**31 - 1)
-        ),
-        **dict.fromkeys(("kubeAPIBurst", "registryBurst", "registryPullQPS"), (0, 2**31 - 1)),
-        "containerLogMaxFiles": (2, 2**31 - 1),
-        "imageGCHighThresholdPercent": (0, 100),
-        "imageGCLowThresholdPercent": (0, 100),
-        "maxParallelImagePulls": (1, 2**31 - 1),
-        "maxPods": (0, 2**31 - 1),
-        "readOnlyPort": (0, 65535),
     }
 )
 
@@ -198,10 +179,13 @@ def _check_string_fields(kubelet: Section) -> Iterator[str]:
 
 
 def _check_number_ranges(kubelet: Section) -> Iterator[str]:
-    for key, (minimum, maximum) in _NUMBER_RANGES.items():
-        number = kubelet.number(key)
+    for setting in SETTINGS:
+        if setting.limits is None:
+            continue
+        minimum, maximum = setting.limits
+        number = kubelet.number(setting.field)
         if number is not None and not minimum <= number <= maximum:
-            yield f"{key}: expected a number from {minimum} to {maximum}, found {number}"
+            yield f"{setting.field}: expected a number from {minimum} to {maximum}, found {number}"
 
 
 def _check_feature_gate_values(kubelet: Section) -> Iterator[str]:

@@ -12,6 +12,7 @@ from types import MappingProxyType
 
 from agents.errors import SpecError
 from agents.values.versions import Version
+from nodeup.spec._kubelet.table import SETTINGS
 from nodeup.spec.api_server_settings import VALUE_CHECKS as API_SERVER
 from nodeup.spec.api_server_settings import find_api_server_conflicts
 from nodeup.spec.component_settings import (
@@ -81,11 +82,7 @@ _COMMA_SEPARATED_FIELDS = frozenset({"authorizationMode", "clusterCIDR", "servic
 _REMOVED_FLAGS: Mapping[str, tuple[tuple[FlagField, ...], Mapping[str, int]]] = MappingProxyType(
     {
         "KubeletConfig": (KUBELET, {
-            "allowPrivileged": 15, "apiServers": 25, "babysitDaemons": 25, "configureCbr0": 25,
-            "enableCadvisorJsonEndpoints": 25, "enableCustomMetrics": 25, "experimentalAllowedUnsafeSysctls": 25,
-            "imagePullProgressDeadline": 24, "networkPluginMTU": 24, "networkPluginName": 24, "nonMasqueradeCIDR": 25,
-            "nvidiaGPUs": 25, "reconcileCIDR": 25, "registerSchedulable": 34, "requireKubeconfig": 25,
-            "seccompProfileRoot": 25,
+            setting.field: setting.removed_in for setting in SETTINGS if setting.removed_in is not None
         }),
         "APIServerConfig.KubeAPIServer": (KUBE_API_SERVER, {
             "address": 25, "auditDynamicConfiguration": 25, "authorizationRBACSuperUser": 25, "basicAuthFile": 19,

@@ -1,7 +1,7 @@
 """The settings whose effect on running pods is known. A change of any other setting needs a drain. No I/O.
 
 Add a setting only with a source for its effect. Containers survive a restart of the kubelet or containerd, because both
-units have KillMode=process. Source: containerd docs/ops.md.
+units have KillMode=process. Source: containerd docs/ops.md. The kubelet's settings are in `nodeup.spec._kubelet`.
 """
 
 from __future__ import annotations
@@ -11,11 +11,12 @@ from collections.abc import Iterator
 
 from agents.paths import canonical_path
 from nodeup.cluster.rollout.node._preview_change import NodeChange, installs_runtime, read_runtime_version
-from nodeup.cluster.rollout.node._preview_reboot import REBOOT_KUBELET_SETTINGS
 from nodeup.cluster.rollout.node._preview_settings import list_changed_settings
 from nodeup.planners.context import PlanContext
 from nodeup.planners.named_documents import SCHEDULER_CONFIG
 from nodeup.render.containerd_config import CERTS_DIRECTORY
+from nodeup.spec._kubelet.setting import OnChange
+from nodeup.spec._kubelet.table import select_settings
 from nodeup.spec.normalization import API_SERVER_FILES
 
 
@@ -26,21 +27,7 @@ def _under(section: str, names: str) -> tuple[str, ...]:
 #: Settings that never need a drain. Paths are those that the plan shows. Each covers the settings below it, and "*"
 #: stands for any text.
 _SAFE_SETTINGS = (
-    # These affect only the kubelet's own process. Source: k8s.io/kubelet config/v1beta1/types.go, including the notes
-    # on dynamic updates in the releases that had dynamic kubelet configuration.
-    *_under("KubeletConfig", "logLevel logFormat containerLogMaxSize containerLogMaxFiles volumeStatsAggPeriod"),
-    *_under("KubeletConfig", "imageGCHighThresholdPercent imageGCLowThresholdPercent imageMinimumGCAge"),
-    *_under("KubeletConfig", "imageMaximumGCAge serializeImagePulls maxParallelImagePulls registryPullQPS"),
-    *_under("KubeletConfig", "registryBurst eventQPS eventRecordQPS eventBurst kubeAPIQPS runtimeRequestTimeout"),
-    *_under("KubeletConfig", "nodeStatusUpdateFrequency nodeLeaseDurationSeconds streamingConnectionIdleTimeout"),
-    *_under("KubeletConfig", "nodeStatusReportFrequency kubeAPIBurst"),
-    *_under("KubeletConfig", "anonymousAuth authorizationMode authenticationTokenWebhook* enableDebuggingHandlers"),
-    *_under("KubeletConfig", "readOnlyPort tlsCipherSuites tlsMinVersion protectKernelDefaults failSwapOn"),
-    # These apply to a later eviction, shutdown or crash. Source: the same file.
-    *_under("KubeletConfig", "evictionPressureTransitionPeriod evictionMaxPodGracePeriod shutdownGracePeriod*"),
-    "KubeletConfig.crashLoopBackOffMaxContainerRestartPeriod",
-    # These change only the Node object. See `find_notes`.
-    *_under("KubeletConfig", "nodeLabels registerSchedulable"),
+    *(f"KubeletConfig.{setting.field}" for setting in select_settings(OnChange.RESTART)),
     # These apply to later image pulls. Sources: containerd docs/hosts.md, and k8s.io/kubelet config/v1/types.go.
     *_under("containerdConfig", "registryMirrors useECRCredentialsForMirrors configAdditions.plugins.*.registry"),
     *("Assets[ecr-credential-provider*]", "Assets[auth-provider-gcp*]"),
@@ -66,16 +53,14 @@ _SAFE_SETTINGS = (
 
 #: Settings that are safe unless a rule objects to their values. The rules name their sources.
 _CHECKED_SETTINGS = (
+    *(f"KubeletConfig.{setting.field}" for setting in select_settings(OnChange.BY_RULE, OnChange.REBOOT)),
     # `_preview_drain`, `_preview_sysctls` and `_preview_cluster`
     *("KubernetesVersion", "Assets[kubelet]", "APIServerConfig", "ControlPlaneConfig", "KubeProxy"),
     *("SysctlParameters", "packages"),
-    *_under("KubeletConfig", "kubeReserved systemReserved evictionHard evictionSoft maxPods taints"),
-    *_under("KubeletConfig", "topologyManagerPolicy allowedUnsafeSysctls"),
     # `_preview_reboot`
-    *_under("KubeletConfig", " ".join(REBOOT_KUBELET_SETTINGS)),
     *_under("containerdConfig", "version address"),
     # `_preview_replace`. A control-plane node issues its own certificates again when a signing key changes.
-    *("KeypairIDs", "VolumeMounts", "KubeletConfig.rootDir"),
+    *("KeypairIDs", "VolumeMounts"),
     *_under("containerdConfig", "root state"),
 )
 

@@ -19,29 +19,10 @@ from nodeup.cluster.rollout.node._preview_change import (
 )
 from nodeup.facts.instance_types import is_gpu_support_enabled
 from nodeup.planners.kube_proxy import resolve_proxy_mode
+from nodeup.spec._kubelet.setting import OnChange
+from nodeup.spec._kubelet.table import select_settings
 from nodeup.spec.node import NodeSpec
 
-#: Kubelet settings whose change needs a reboot, with the kubelet's defaults.
-REBOOT_KUBELET_SETTINGS = {
-    # Source: the notes on dynamic updates in k8s.io/kubelet config/v1beta1/types.go, in the releases that had dynamic
-    # kubelet configuration. They require a reboot for each of these.
-    "cgroupDriver": "cgroupfs",
-    "cgroupRoot": "/",
-    "cpuManagerPolicy": "none",
-    "kubeletCgroups": "",
-    "systemCgroups": "",
-    "kubeReservedCgroup": "",
-    "systemReservedCgroup": "",
-    # The kubelet passes these to the runtime only when it creates a sandbox or a container.
-    "clusterDNS": "",
-    "clusterDomain": "",
-    "resolvConf": "the machine's",
-    "seccompDefault": "false",
-    "cpuCFSQuota": "true",
-    "cpuCFSQuotaPeriod": "100ms",
-    "podPidsLimit": "-1",
-    "memorySwapBehavior": "NoSwap",
-}
 #: The usual names of packages with a kernel or kernel modules.
 _KERNEL_PACKAGE = re.compile(r"(linux-(image|modules|generic)|kernel(-core|-modules|-\d|$)|a?kmod-|nvidia-)|.*-dkms\b")
 
@@ -60,8 +41,10 @@ def find_reboot_reasons(change: NodeChange) -> tuple[str, ...]:
 def _find_kubelet_reasons(change: NodeChange) -> Iterator[str]:
     old = change.current.spec.kubelet
     new = change.candidate.spec.kubelet
-    for key, default in REBOOT_KUBELET_SETTINGS.items():
-        yield from describe_difference(f"the kubelet's {key}", old.text(key, default), new.text(key, default))
+    for setting in select_settings(OnChange.REBOOT):
+        before = old.text(setting.field, setting.default)
+        after = new.text(setting.field, setting.default)
+        yield from describe_difference(f"the kubelet's {setting.field}", before, after)
 
 
 def _find_runtime_reasons(change: NodeChange) -> Iterator[str]:

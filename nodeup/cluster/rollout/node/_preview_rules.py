@@ -22,6 +22,7 @@ from nodeup.cluster.rollout.node._preview_drain import find_disruptive_values
 from nodeup.cluster.rollout.node._preview_known_settings import find_unknown_settings
 from nodeup.cluster.rollout.node._preview_reboot import find_reboot_reasons
 from nodeup.cluster.rollout.node._preview_replace import find_replace_reasons
+from nodeup.spec._kubelet.table import SETTINGS
 from nodeup.spec.node import CLUSTER_CA
 
 __all__ = [
@@ -32,13 +33,6 @@ __all__ = [
     "find_replace_reasons",
     "read_kubelet_root",
 ]
-
-#: Kubelet settings that have an effect only on a new Node, each with its default and with advice.
-#: Source: Kubernetes pkg/kubelet/kubelet_node_status.go.
-_REGISTRATION_SETTINGS = {
-    "registerSchedulable": ("true", "run kubectl cordon or uncordon for existing nodes"),
-    "cloudProvider": ("", "replace nodes that have no provider ID"),
-}
 
 
 def find_drain_reasons(change: NodeChange) -> tuple[str, ...]:
@@ -52,9 +46,10 @@ def find_notes(change: NodeChange) -> tuple[str, ...]:
     old = change.current.spec
     new = change.candidate.spec
     notes = [
-        f"KubeletConfig.{key} applies only when a node registers: {advice}"
-        for key, (default, advice) in _REGISTRATION_SETTINGS.items()
-        if old.kubelet.text(key, default) != new.kubelet.text(key, default)
+        f"KubeletConfig.{setting.field} applies only when a node registers: {setting.registration_advice}"
+        for setting in SETTINGS
+        if setting.registration_advice
+        and old.kubelet.text(setting.field, setting.default) != new.kubelet.text(setting.field, setting.default)
     ]
     notes += find_cluster_notes(change)
     if new.api_server and old.keypair_ids.get(CLUSTER_CA) != new.keypair_ids.get(CLUSTER_CA):
