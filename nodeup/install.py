@@ -14,6 +14,7 @@ from pathlib import Path
 
 from agents.clock import Clock
 from agents.errors import DeadlineError, SpecError, TransientError
+from agents.host._releases.table import get_release
 from agents.host.distribution import Distribution
 from agents.host.protocol import Host
 from agents.waiting import delays_within, retry
@@ -37,8 +38,6 @@ Restart=on-failure
 RestartSec=5s
 RestartPreventExitStatus=3 4
 """
-#: Distributions with a systemd older than 244, which rejects `Restart=` in a oneshot unit.
-_DISTRIBUTIONS_WITHOUT_RESTART = frozenset({"al2", "alma8", "debian10", "rhel8", "rocky8"})
 #: Options that name a file or directory.
 _PATH_OPTIONS = frozenset({"conf", "cache", "facts"})
 
@@ -183,7 +182,7 @@ def install(host: Host, distribution: Distribution, command: Sequence[str], envi
     host.write(ENVIRONMENT_FILE, render_environment_file(environment).encode(), mode=0o600)
     host.write(
         f"{distribution.unit_directory}/{UNIT}",
-        render_nodeup_unit(command, restarts=distribution.id not in _DISTRIBUTIONS_WITHOUT_RESTART).encode(),
+        render_nodeup_unit(command, restarts=not get_release(distribution.id).has_old_systemd).encode(),
         mode=0o644,
     )
     # `systemctl enable` also makes systemd reload its unit files.

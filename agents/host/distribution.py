@@ -1,17 +1,19 @@
 """Identify the Linux distribution and its properties from the content of /etc/os-release. No I/O.
 
-Source: kops' util/pkg/distributions. Unlike upstream, this module accepts a VERSION_ID without a minor version (CentOS
-Stream).
+The releases are listed in `agents.host._releases`. Unlike upstream, this module accepts a VERSION_ID without a minor
+version (CentOS Stream).
 """
 
 from __future__ import annotations
 
 import re
 import shlex
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from enum import Enum
 
 from agents.errors import SpecError
+from agents.host._releases.release import Release
+from agents.host._releases.table import RELEASES, get_release
 
 
 class DistributionFamily(Enum):
@@ -29,10 +31,6 @@ _UNIT_DIRECTORIES = {
     DistributionFamily.FLATCAR: "/etc/systemd/system",
     DistributionFamily.CONTAINEROS: "/etc/systemd/system",
 }
-#: RPM distributions that still default to iptables. All other RPM distributions support only nftables.
-_IPTABLES_RPM = frozenset(
-    {"al2", "al2023", "al2027", "alma8", "alma9", "centos9", "rhel8", "rhel9", "rocky8", "rocky9"}
-)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -71,36 +69,7 @@ class Distribution:
     @property
     def forces_nftables(self) -> bool:
         """True if kube-proxy must use nftables."""
-        return self.family is DistributionFamily.RPM and self.id not in _IPTABLES_RPM
-
-
-#: Rows of (ID, VERSION_ID pattern, family, kops name). The pattern's first group is inserted into the name, and row
-#: order does not matter. kops 1.37 does not support AlmaLinux, Amazon Linux 2, Debian 10 or Ubuntu 20.04, so these are
-#: treated like the most similar supported distributions.
-_KNOWN_DISTRIBUTIONS: tuple[tuple[str, str, DistributionFamily, str], ...] = (
-    ("almalinux", r"(8|9|10)(?:\..*)?", DistributionFamily.RPM, "alma{}"),
-    ("amzn", r"(2|2023|2027)", DistributionFamily.RPM, "al{}"),
-    ("debian", r"(10|11|12|13)", DistributionFamily.DEB, "debian{}"),
-    ("fedora", r"(41|42|43|44)", DistributionFamily.RPM, "fedora{}"),
-    ("ubuntu", r"(20\.04|22\.04|24\.04|25\.10|26\.04)", DistributionFamily.DEB, "ubuntu{}"),
-    ("cos", r"(.*)", DistributionFamily.CONTAINEROS, "containeros"),
-    ("flatcar", r"(.*)", DistributionFamily.FLATCAR, "flatcar"),
-    ("centos", r"(9|10)(?:\..*)?", DistributionFamily.RPM, "centos{}"),
-    ("rhel", r"(8|9|10)(?:\..*)?", DistributionFamily.RPM, "rhel{}"),
-    ("rocky", r"(8|9|10)(?:\..*)?", DistributionFamily.RPM, "rocky{}"),
-)
-#: The newest known release of each distribution ID. Later releases must be accepted, because future kops versions will
-#: support them.
-_NEWEST_RELEASES = {
-    "almalinux": "10",
-    "amzn": "2027",
-    "centos": "10",
-    "debian": "13",
-    "fedora": "44",
-    "rhel": "10",
-    "rocky": "10",
-    "ubuntu": "26.04",
-}
+        return self.family is DistributionFamily.RPM and not get_release(self.id).defaults_to_iptables
 
 
 def parse_os_release(text: str) -> Distribution:
@@ -112,25 +81,39 @@ def parse_os_release(text: str) -> Distribution:
     fields = _parse_assignments(text)
     name = fields.get("ID", "")
     version = fields.get("VERSION_ID", "")
-    for row_name, pattern, family, kops_id in _KNOWN_DISTRIBUTIONS:
-        if name == row_name and (match := re.fullmatch(pattern, version)):
-            number = match[1].replace(".", "")
-            versioned = "{}" in kops_id
-            return Distribution(
-                id=kops_id.format(number),
-                family=family,
-                release=int(number) if versioned else 0,
-                title=fields.get("PRETTY_NAME", f"{name} {version}"),
-            )
-    if name in _NEWEST_RELEASES and _parse_version_numbers(version) > _parse_version_numbers(_NEWEST_RELEASES[name]):
-        newest = parse_os_release(f"ID={name}\nVERSION_ID={_NEWEST_RELEASES[name]}")
-        return replace(newest, title=fields.get("PRETTY_NAME", f"{name} {version}"), is_newer=True)
+    title = fields.get("PRETTY_NAME", f"{name} {version}")
+    releases = [release for release in RELEASES if release.system.name == name]
+    for release in releases:
+        if _has_version(release, version):
+            return _build_distribution(release, title, is_newer=False)
+    if releases and _parse_version_numbers(version) > _parse_version_numbers(releases[-1].version):
+        return _build_distribution(releases[-1], title, is_newer=True)
     raise SpecError(
         f"unsupported distribution in os-release: {name or '(no ID)'} {version or '(no VERSION_ID)'}",
         code="unsupported-distribution",
-        hint="supported: Amazon Linux 2 2023 2027, Debian 10-13, Fedora 41-44, Ubuntu 20.04 22.04 24.04 25.10 26.04, "
-        "ContainerOS, Flatcar, CentOS Stream 9-10, AlmaLinux, RHEL and Rocky 8-10",
+        hint=f"supported: {_format_releases()}",
     )
+
+
+def _has_version(release: Release, version: str) -> bool:
+    return release.version in {"", version.partition(".")[0] if release.system.has_minor_versions else version}
+
+
+def _build_distribution(release: Release, title: str, *, is_newer: bool) -> Distribution:
+    return Distribution(
+        id=release.id,
+        family=DistributionFamily(release.system.family),
+        release=int(release.version.replace(".", "") or 0),
+        title=title,
+        is_newer=is_newer,
+    )
+
+
+def _format_releases() -> str:
+    versions: dict[str, list[str]] = {}
+    for release in RELEASES:
+        versions.setdefault(release.system.title, []).append(release.version)
+    return ", ".join(" ".join((title, *numbers)).strip() for title, numbers in versions.items())
 
 
 def _parse_version_numbers(version: str) -> tuple[int, ...]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from agents.host._releases.table import get_release
 from nodeup.planners.context import PlanContext, Profile
 from nodeup.planners.parts import literal_content
 from nodeup.resources.file import File
@@ -47,5 +48,5 @@ def list_required_modules(context: PlanContext) -> Iterator[str]:
     distribution = context.facts.distribution
     if distribution.forces_nftables:
         yield from ("nf_tables", "nf_conntrack", "ip_set")
-    elif distribution.id in {"alma9", "rocky9"}:
+    elif get_release(distribution.id).needs_conntrack_module:
         yield "nf_conntrack"

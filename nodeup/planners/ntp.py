@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from agents.host._releases.table import get_release
 from agents.host.distribution import DistributionFamily
 from nodeup.planners.context import PlanContext, Profile
 from nodeup.planners.hooks import hook_unit_names
@@ -60,7 +61,7 @@ def plan_ntp(context: PlanContext) -> Iterator[AnyResource]:
 def _uses_timesyncd(context: PlanContext) -> bool:
     """Return True if kops keeps the image's systemd-timesyncd, which installing chrony would remove."""
     return (
-        context.facts.distribution.id == "ubuntu2004"
+        get_release(context.facts.distribution.id).keeps_timesyncd
         and context.cloud not in {CloudProvider.GCE, CloudProvider.AZURE}
         and "chrony" not in context.spec.config.texts("packages")
     )

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from agents.host._releases.table import get_release
 from agents.host.distribution import DistributionFamily
 from nodeup.planners._operator_text import is_mentioned_by_operator
 from nodeup.planners.context import PlanContext, Profile
@@ -18,8 +19,6 @@ _FORMER_PACKAGES = (
     (33, ("ebtables", "ethtool", "socat"), ("ebtables", "ethtool", "socat")),
     (34, ("bridge-utils", "conntrack", "pigz"), ("conntrack-tools", "pigz")),
 )
-#: Packages that the default repository of Amazon Linux 2 lacks.
-_NOT_IN_AL2 = frozenset({"container-selinux", "pigz"})
 
 
 def plan_packages(context: PlanContext) -> Iterator[AnyResource]:
@@ -48,19 +47,19 @@ def _list_package_names(context: PlanContext) -> tuple[str, ...]:
     distribution = context.facts.distribution
     if distribution.family not in {DistributionFamily.DEB, DistributionFamily.RPM}:
         return ()
+    release = get_release(distribution.id)
     base = (
         ("iptables", "libapparmor1", "libseccomp2")
         if distribution.family is DistributionFamily.DEB
-        else (*_list_rpm_iptables_packages(context), "libseccomp", "container-selinux")
+        else (*release.iptables_rpms, "libseccomp", "container-selinux")
     )
     nftables = ("nftables",) if _is_kube_proxy_in_nftables_mode(context) else ()
     requested = context.spec.config.texts("packages")
     if context.profile is not Profile.KOPS:
         # Package names never contain spaces or commas, so split an entry that contains them into several names.
         requested = tuple(name for text in requested for name in text.replace(",", " ").split())
-    unavailable = _NOT_IN_AL2 if distribution.id == "al2" else frozenset()
     own = (*base, *nftables, "util-linux", *_iter_former_packages(context))
-    return (*(name for name in own if name not in unavailable), *requested)
+    return (*(name for name in own if name not in release.missing_packages), *requested)
 
 
 def _iter_former_packages(context: PlanContext) -> Iterator[str]:
@@ -69,17 +68,6 @@ def _iter_former_packages(context: PlanContext) -> Iterator[str]:
         # The older kops releases did not support distributions that have only nftables.
         if context.follows_kops_up_to(minor) and not distribution.forces_nftables:
             yield from debs if distribution.family is DistributionFamily.DEB else rpms
-
-
-def _list_rpm_iptables_packages(context: PlanContext) -> tuple[str, ...]:
-    """Return the packages that provide iptables: the legacy one if available, otherwise the nftables one."""
-    match context.facts.distribution.id:
-        case "al2023" | "al2027":
-            return ("iptables-nft",)
-        case "al2" | "alma8" | "rhel8" | "rhel9" | "rocky8":
-            return ("iptables",)
-        case _:
-            return ("nftables", "iptables-nft")
 
 
 def _is_kube_proxy_in_nftables_mode(context: PlanContext) -> bool:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from agents.host._releases.table import get_release
 from nodeup.data import read_data_file
 from nodeup.planners._operator_text import is_mentioned_by_operator
 from nodeup.planners.context import PlanContext, Profile
@@ -63,11 +64,7 @@ def plan_sysctls(context: PlanContext) -> Iterator[AnyResource]:
         *([_render_accept_ra_lines(context) + _IPV6_FORWARDING] if context.is_ipv6_only else [_IPV4_FORWARDING]),
         *([_CILIUM] if context.spec.networking.has("cilium") else []),
         *([_INOTIFY_WATCHES] if _keeps_inotify_limit(context) else []),
-        *(
-            [_BRIDGED_TRAFFIC]
-            if context.spec.networking.has("flannel") and context.facts.distribution.id == "al2"
-            else []
-        ),
+        *([_BRIDGED_TRAFFIC] if _needs_bridge_sysctls(context) else []),
     ]
     operator_lines = context.spec.config.texts("SysctlParameters")
     if context.profile is not Profile.KOPS:
@@ -95,13 +92,17 @@ def _keeps_inotify_limit(context: PlanContext) -> bool:
     return is_ambiguous and not is_mentioned_by_operator(context, "max_user_watches")
 
 
+def _needs_bridge_sysctls(context: PlanContext) -> bool:
+    return context.spec.networking.has("flannel") and get_release(context.facts.distribution.id).needs_bridge_sysctls
+
+
 def _render_accept_ra_lines(context: PlanContext) -> str:
     """Return the sysctl lines that preserve the IPv6 default route on Debian 11.
 
     An interface with forwarding enabled ignores router advertisements unless accept_ra is 2.
     """
     names = [interface.name for interface in context.facts.interfaces if interface.name.startswith("ens")]
-    if context.facts.distribution.id != "debian11":
+    if not get_release(context.facts.distribution.id).needs_accept_ra:
         return ""
     lines = "".join(f"net.ipv6.conf.{name}.accept_ra=2\n" for name in names)
     return f"# Enable Router Advertisements to get the default IPv6 route\n{lines}"

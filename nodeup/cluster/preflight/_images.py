@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 
 from agents.errors import SpecError, none_on_error
+from agents.host._releases.table import RELEASES, get_release
 from agents.host.distribution import Distribution, parse_os_release
 from nodeup.cluster.preflight.report import Finding, Severity
 from nodeup.spec.boot import CloudProvider
@@ -28,35 +29,17 @@ _PATTERNS = (
     ("bottlerocket", r"bottlerocket"),
 )
 _CODE_NAMES = {
+    **{release.code_name: (release.system.name, release.version) for release in RELEASES if release.code_name},
+    # Unsupported releases that old clusters still run.
     "bionic": ("ubuntu", "18.04"),
-    "focal": ("ubuntu", "20.04"),
-    "jammy": ("ubuntu", "22.04"),
-    "noble": ("ubuntu", "24.04"),
-    "resolute": ("ubuntu", "26.04"),
     "stretch": ("debian", "9"),
-    "buster": ("debian", "10"),
-    "bullseye": ("debian", "11"),
-    "bookworm": ("debian", "12"),
-    "trixie": ("debian", "13"),
 }
-_TITLES = {
-    "amzn": "Amazon Linux",
-    "rhel": "RHEL",
-    "almalinux": "AlmaLinux",
-    "centos": "CentOS",
-    "cos": "Container-Optimized OS",
-}
+_TITLES = {release.system.name: release.system.title for release in RELEASES}
 #: A group with an unknown image is planned for kops' default operating system.
 DEFAULT_DISTRIBUTION = parse_os_release("ID=ubuntu\nVERSION_ID=24.04\nPRETTY_NAME='Ubuntu 24.04'")
 
-# The levels of docs/reference/clouds.md.
+#: On all other clouds, the level is "mocked". See docs/reference/clouds.md.
 _BOOTED_CLOUDS = frozenset({CloudProvider.AWS, CloudProvider.GCE, CloudProvider.METAL})
-_PLANNED = {
-    CloudProvider.AWS: {"ubuntu2204", "ubuntu2404", "ubuntu2510", "ubuntu2604", "debian11", "debian13", "al2023"}
-    | {"rhel9", "rhel10", "rocky9", "rocky10"},
-    CloudProvider.GCE: {"ubuntu2404", "debian13", "containeros", "flatcar", "rhel10", "rocky9"},
-}
-_MOCKED = frozenset({"rhel8", "rocky8", "alma8"})
 _TRY_ONE = "switch one group of workers first"
 
 
@@ -88,12 +71,13 @@ def rate_testing(system: OperatingSystem | None, cloud: CloudProvider | None) ->
         return "unknown"
     if (distribution := system.distribution) is None:
         return "unsupported"
+    release = get_release(distribution.id)
     levels = (
         ("untested", distribution.is_newer),
-        ("mocked", cloud not in _BOOTED_CLOUDS or distribution.id in _MOCKED),
-        ("booted", distribution.id == "debian12" or (cloud, distribution.id) == (CloudProvider.METAL, "debian13")),
-        ("booted as Debian", cloud is CloudProvider.METAL and distribution.id in {"flatcar", "containeros"}),
-        ("planned only", distribution.id in _PLANNED.get(cloud, ())),
+        ("mocked", cloud not in _BOOTED_CLOUDS or release.is_mocked),
+        ("booted", cloud.value in release.booted),
+        ("booted as Debian", cloud.value in release.booted_as_debian),
+        ("planned only", cloud.value in release.planned_only),
     )
     return next((level for level, applies in levels if applies), "untested")
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from agents.host._releases.table import get_release
 from nodeup.planners.context import PlanContext
 from nodeup.planners.networking.host_network import (
     has_running_pod_network,
@@ -40,14 +41,14 @@ def plan_amazon_vpc(context: PlanContext) -> Iterator[AnyResource]:
     yield from keep_mac_addresses(context)
     yield from ignore_secondary_interfaces(context)
     yield from ignore_hotplugged_interfaces(context)
-    match context.facts.distribution.id:
-        case "debian11":
+    match get_release(context.facts.distribution.id).hotplug:
+        case "cloud-ifupdown":
             yield File(
                 path="/etc/udev/rules.d/75-cloud-ifupdown.rules",
                 content=literal_content(_IFUPDOWN_RULE),
                 on_change=(("udevadm", "control", "--reload-rules"),),
             )
-        case "rhel9":
+        case "nm-cloud-setup":
             yield _build_cloud_setup_marker(context)
 
 

@@ -10,6 +10,7 @@ import re
 from collections.abc import Iterator
 
 from agents.errors import TransientError
+from agents.host._releases.table import get_release
 from nodeup.planners.context import PlanContext, Profile
 from nodeup.planners.parts import literal_content
 from nodeup.resources.file import File
@@ -18,18 +19,6 @@ from nodeup.resources.kinds import AnyResource
 _RESTART_NETWORKD = (("systemctl", "restart", "systemd-networkd"),)
 #: The interfaces that the Amazon VPC CNI and Cilium create for pods.
 _POD_LINK = re.compile(r"eni[0-9a-f]{11}|lxc[0-9a-f_].*|cilium_host")
-
-#: Distributions with amazon-ec2-net-utils and systemd-networkd.
-_AMAZON_LINUX = frozenset({"al2023", "al2027"})
-#: Distributions whose systemd-networkd (249 or later) manages routes that it did not create and assigns persistent MAC
-#: addresses.
-_NETWORKD_DISTRIBUTIONS = frozenset(
-    {"ubuntu2204", "ubuntu2404", "ubuntu2510", "ubuntu2604", "debian12", "debian13", *_AMAZON_LINUX}
-)
-#: Distributions on which cloud-init configures hotplugged interfaces.
-_CLOUD_INIT_HOTPLUG = frozenset({"ubuntu2404", "ubuntu2510", "ubuntu2604", "debian12", "debian13"})
-#: Distributions on which networkd would configure secondary interfaces through DHCP.
-_NETWORKD_SECONDARY = frozenset({"debian12", "debian13", *_AMAZON_LINUX})
 
 _FOREIGN_ROUTES = """\
 
@@ -73,7 +62,7 @@ _STOP_POLICY_ROUTES = (
 
 def keep_foreign_routes(context: PlanContext) -> Iterator[AnyResource]:
     """Configure networkd to leave the routes and rules that a network plugin adds unchanged."""
-    if context.facts.distribution.id in _NETWORKD_DISTRIBUTIONS:
+    if get_release(context.facts.distribution.id).networkd_manages_routes:
         yield File(
             path="/usr/lib/systemd/networkd.conf.d/40-disable-manage-foreign-routes.conf",
             content=literal_content(_FOREIGN_ROUTES),
@@ -84,7 +73,7 @@ def keep_foreign_routes(context: PlanContext) -> Iterator[AnyResource]:
 
 def keep_mac_addresses(context: PlanContext) -> Iterator[AnyResource]:
     """Configure networkd not to change MAC addresses, because plugins set the addresses of their veth pairs."""
-    if context.facts.distribution.id in _NETWORKD_DISTRIBUTIONS:
+    if get_release(context.facts.distribution.id).networkd_manages_routes:
         yield File(
             path="/etc/systemd/network/99-default.link",
             content=literal_content(_DEFAULT_LINK),
@@ -101,7 +90,7 @@ def ignore_secondary_interfaces(context: PlanContext) -> Iterator[AnyResource]:
     Raises:
         TransientError: If there is not exactly one such interface.
     """
-    if context.aws is None or context.facts.distribution.id not in _NETWORKD_SECONDARY:
+    if context.aws is None or not get_release(context.facts.distribution.id).networkd_manages_secondary:
         return
     mac = context.aws.mac
     primary = [interface.name for interface in context.facts.interfaces if interface.physical and interface.mac == mac]
@@ -119,13 +108,13 @@ def ignore_secondary_interfaces(context: PlanContext) -> Iterator[AnyResource]:
 
 def ignore_hotplugged_interfaces(context: PlanContext) -> Iterator[AnyResource]:
     """Configure cloud-init to set up network interfaces only at the first boot."""
-    if context.facts.distribution.id in _CLOUD_INIT_HOTPLUG:
+    if get_release(context.facts.distribution.id).hotplug == "cloud-init":
         yield File(path="/etc/cloud/cloud.cfg.d/99-disable-network-hotplug.cfg", content=literal_content(_NO_HOTPLUG))
 
 
 def remove_policy_routes(context: PlanContext) -> Iterator[AnyResource]:
     """Disable amazon-ec2-net-utils, which adds its own addresses and policy routes to secondary interfaces."""
-    if context.facts.distribution.id in _AMAZON_LINUX:
+    if get_release(context.facts.distribution.id).hotplug == "amazon-ec2-net-utils":
         yield File(
             path="/etc/udev/rules.d/99-vpc-policy-routes.rules",
             content=literal_content(""),

@@ -4,13 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from agents.host._releases.table import get_release
 from nodeup.planners.certificates import KUBELET, build_kubeconfig, kubeconfig_content
 from nodeup.planners.context import PlanContext
 from nodeup.resources.file import File, Symlink
 from nodeup.resources.kinds import AnyResource
-
-#: Distributions whose iproute2 has its routing table names only in /etc. Newer distributions have them in /usr/share.
-_TABLES_IN_ETC = frozenset({"debian11", "debian12", "ubuntu2004", "ubuntu2204", "ubuntu2404"})
 
 
 def plan_kube_router(context: PlanContext) -> Iterator[AnyResource]:
@@ -26,5 +24,5 @@ def plan_kube_router(context: PlanContext) -> Iterator[AnyResource]:
         before_services=(KUBELET,),
     )
     # Up to kops 1.33, the pods mount rt_tables from /etc.
-    if context.facts.distribution.id in _TABLES_IN_ETC and not context.follows_kops_up_to(33):
+    if get_release(context.facts.distribution.id).has_route_tables_in_etc and not context.follows_kops_up_to(33):
         yield Symlink(path="/usr/share/iproute2", target="/etc/iproute2")

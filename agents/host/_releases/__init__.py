@@ -1,0 +1,1 @@
+"""The supported operating system releases. `table` has one entry for each, and `release` describes an entry."""

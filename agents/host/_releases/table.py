@@ -1,0 +1,94 @@
+"""One entry for each supported operating system release, with everything that differs by release. No I/O.
+
+List a distribution's releases from oldest to newest. A release after the last one gets the last one's settings and a
+warning, because future kops versions will support it. Any other release without an entry is refused.
+
+Source: kops' util/pkg/distributions and nodeup/pkg/model. kops 1.37 does not support AlmaLinux, Amazon Linux 2,
+Debian 10 or Ubuntu 20.04, so these are treated like the most similar supported releases.
+"""
+
+from __future__ import annotations
+
+from agents.host._releases.release import Release, System
+
+ALMA = System("almalinux", "AlmaLinux", "alma", "rpm", has_minor_versions=True)
+AMAZON = System("amzn", "Amazon Linux", "al", "rpm")
+CENTOS = System("centos", "CentOS", "centos", "rpm", has_minor_versions=True)
+COS = System("cos", "Container-Optimized OS", "containeros", "containeros")
+DEBIAN = System("debian", "Debian", "debian", "deb")
+FEDORA = System("fedora", "Fedora", "fedora", "rpm")
+FLATCAR = System("flatcar", "Flatcar", "flatcar", "flatcar")
+RHEL = System("rhel", "RHEL", "rhel", "rpm", has_minor_versions=True)
+ROCKY = System("rocky", "Rocky", "rocky", "rpm", has_minor_versions=True)
+UBUNTU = System("ubuntu", "Ubuntu", "ubuntu", "deb")
+
+RELEASES = (
+    Release(system=ALMA, version="8", is_mocked=True,
+            has_old_systemd=True, defaults_to_iptables=True, iptables_rpms=("iptables",)),
+    Release(system=ALMA, version="9",
+            defaults_to_iptables=True, needs_conntrack_module=True),
+    Release(system=ALMA, version="10"),
+
+    Release(system=AMAZON, version="2",
+            has_old_systemd=True, missing_packages=("container-selinux", "pigz"),
+            defaults_to_iptables=True, iptables_rpms=("iptables",), needs_bridge_sysctls=True),
+    Release(system=AMAZON, version="2023", planned_only=("aws",),
+            defaults_to_iptables=True, iptables_rpms=("iptables-nft",),
+            networkd_manages_routes=True, networkd_manages_secondary=True, hotplug="amazon-ec2-net-utils"),
+    Release(system=AMAZON, version="2027",
+            defaults_to_iptables=True, iptables_rpms=("iptables-nft",),
+            networkd_manages_routes=True, networkd_manages_secondary=True, hotplug="amazon-ec2-net-utils"),
+
+    Release(system=CENTOS, version="9", defaults_to_iptables=True),
+    Release(system=CENTOS, version="10"),
+
+    Release(system=COS, booted_as_debian=("metal",), planned_only=("gce",)),
+
+    Release(system=DEBIAN, version="10", code_name="buster",
+            has_old_systemd=True),
+    Release(system=DEBIAN, version="11", code_name="bullseye", planned_only=("aws",),
+            needs_accept_ra=True, has_route_tables_in_etc=True, hotplug="cloud-ifupdown"),
+    Release(system=DEBIAN, version="12", code_name="bookworm", booted=("aws", "gce", "metal"),
+            has_route_tables_in_etc=True,
+            networkd_manages_routes=True, networkd_manages_secondary=True, hotplug="cloud-init"),
+    Release(system=DEBIAN, version="13", code_name="trixie", booted=("metal",), planned_only=("aws", "gce"),
+            networkd_manages_routes=True, networkd_manages_secondary=True, hotplug="cloud-init"),
+
+    Release(system=FEDORA, version="41"),
+    Release(system=FEDORA, version="42"),
+    Release(system=FEDORA, version="43"),
+    Release(system=FEDORA, version="44"),
+
+    Release(system=FLATCAR, booted_as_debian=("metal",), planned_only=("gce",)),
+
+    Release(system=RHEL, version="8", is_mocked=True,
+            has_old_systemd=True, defaults_to_iptables=True, iptables_rpms=("iptables",)),
+    Release(system=RHEL, version="9", planned_only=("aws",),
+            defaults_to_iptables=True, iptables_rpms=("iptables",), hotplug="nm-cloud-setup"),
+    Release(system=RHEL, version="10", planned_only=("aws", "gce")),
+
+    Release(system=ROCKY, version="8", is_mocked=True,
+            has_old_systemd=True, defaults_to_iptables=True, iptables_rpms=("iptables",)),
+    Release(system=ROCKY, version="9", planned_only=("aws", "gce"),
+            defaults_to_iptables=True, needs_conntrack_module=True),
+    Release(system=ROCKY, version="10", planned_only=("aws",)),
+
+    Release(system=UBUNTU, version="20.04", code_name="focal",
+            keeps_timesyncd=True, has_route_tables_in_etc=True),
+    Release(system=UBUNTU, version="22.04", code_name="jammy", planned_only=("aws",),
+            has_route_tables_in_etc=True, networkd_manages_routes=True),
+    Release(system=UBUNTU, version="24.04", code_name="noble", planned_only=("aws", "gce"),
+            has_route_tables_in_etc=True, networkd_manages_routes=True, hotplug="cloud-init"),
+    Release(system=UBUNTU, version="25.10", planned_only=("aws",),
+            networkd_manages_routes=True, hotplug="cloud-init"),
+    Release(system=UBUNTU, version="26.04", code_name="resolute", planned_only=("aws",),
+            networkd_manages_routes=True, hotplug="cloud-init"),
+)  # fmt: skip
+
+_BY_ID = {release.id: release for release in RELEASES}
+_UNLISTED = Release(system=System("", "", "", "rpm"))
+
+
+def get_release(kops_id: str) -> Release:
+    """Return the entry for a `Distribution.id`. An ID that `parse_os_release` never returns gets the defaults."""
+    return _BY_ID.get(kops_id, _UNLISTED)
