@@ -51,7 +51,7 @@ RELEASES = (
     Release(system=DEBIAN, version="12", code_name="bookworm", booted=("aws", "gce", "metal"),
             has_route_tables_in_etc=True,
             networkd_manages_routes=True, networkd_manages_secondary=True, hotplug="cloud-init"),
-    Release(system=DEBIAN, version="13", code_name="trixie", booted=("metal",), planned_only=("aws", "gce"),
+    Release(system=DEBIAN, version="13", code_name="trixie", booted=("aws", "metal"), planned_only=("gce",),
             networkd_manages_routes=True, networkd_manages_secondary=True, hotplug="cloud-init"),
 
     Release(system=FEDORA, version="41"),
@@ -59,7 +59,7 @@ RELEASES = (
     Release(system=FEDORA, version="43"),
     Release(system=FEDORA, version="44"),
 
-    Release(system=FLATCAR, booted_as_debian=("metal",), planned_only=("gce",)),
+    Release(system=FLATCAR, booted_as_debian=("metal",), planned_only=("aws", "gce")),
 
     Release(system=RHEL, version="8", is_mocked=True,
             has_old_systemd=True, defaults_to_iptables=True, iptables_rpms=("iptables",)),

@@ -124,7 +124,7 @@ def test_k8s_local_is_gossip_unless_dns_is_none(tmp_path: Path, dns: str, proble
         ("137112412989/al2023-ami-2023.6.20250303.0-kernel-6.1-x86_64", "aws", "Amazon Linux 2023", "planned only"),
         ("309956199498/RHEL-8.10.0_HVM-20250529-x86_64", "aws", "RHEL 8", "mocked"),
         ("792107900819/Rocky-10-EC2-Base-10.0-20250609.1.x86_64", "aws", "Rocky 10", "planned only"),
-        ("075585003325/Flatcar-stable-4152.2.3-hvm", "aws", "Flatcar", "untested"),
+        ("075585003325/Flatcar-stable-4152.2.3-hvm", "aws", "Flatcar", "planned only"),
         ("cos-cloud/cos-stable-77-12371-114-0", "gce", "Container-Optimized OS", "planned only"),
         ("kope.io/k8s-1.17-debian-stretch-amd64-hvm-ebs-2021-02-05", "aws", "Debian 9", "unsupported"),
         ("ami-0ab12204c2404d12e", "aws", None, "unknown"),
