@@ -9,6 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from agents.errors import SpecError
+from agents.host._releases.table import RELEASES
 from agents.host.distribution import DistributionFamily, parse_os_release
 
 DEB = DistributionFamily.DEB
@@ -65,11 +66,9 @@ def test_parse_os_release_rejects_unsupported_distributions(name: str, version: 
         parse_os_release(f"ID={name}\nVERSION_ID={version}\n")
 
 
-@pytest.mark.parametrize(
-    ("name", "version", "like"),
-    [("ubuntu", "28.04", "ubuntu2604"), ("debian", "14", "debian13"), ("rhel", "11.0", "rhel10")],
-)
-def test_newer_release_is_treated_like_the_newest_known_one(name: str, version: str, like: str) -> None:
+@pytest.mark.parametrize(("name", "version"), [("ubuntu", "98.04"), ("debian", "100"), ("rhel", "99.0")])
+def test_newer_release_is_treated_like_the_newest_known_one(name: str, version: str) -> None:
+    like = max((one for one in RELEASES if one.system.name == name), key=lambda one: float(one.version)).id
     distribution = parse_os_release(f"ID={name}\nVERSION_ID={version}\n")
     assert (distribution.id, distribution.is_newer, distribution.title) == (like, True, f"{name} {version}")
 

@@ -94,9 +94,9 @@ def test_relative_pod_manifest_path_is_resolved_from_root_directory() -> None:
 
 def test_newer_distribution_gets_a_warning() -> None:
     context = plan_context()
-    facts = replace(context.facts, distribution=parse_os_release("ID=ubuntu\nVERSION_ID=28.04\n"))
+    facts = replace(context.facts, distribution=parse_os_release("ID=ubuntu\nVERSION_ID=98.04\n"))
 
-    assert "ubuntu 28.04 is newer than" in _planned(replace(context, facts=facts))[1]
+    assert "ubuntu 98.04 is newer than" in _planned(replace(context, facts=facts))[1]
 
 
 def test_file_asset_replaces_a_file_that_upstream_does_not_write() -> None:

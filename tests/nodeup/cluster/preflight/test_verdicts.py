@@ -118,7 +118,7 @@ def test_k8s_local_is_gossip_unless_dns_is_none(tmp_path: Path, dns: str, proble
         ("ubuntu-os-cloud/ubuntu-2404-noble-amd64-v20260615", "gce", "Ubuntu 24.04", "planned only"),
         ("Canonical:ubuntu-24_04-lts:server:24.04.202606060", "azure", "Ubuntu 24.04", "mocked"),
         ("ubuntu-24-04-x64", "digitalocean", "Ubuntu 24.04", "mocked"),
-        ("ubuntu-28.04", "aws", "Ubuntu 28.04", "untested"),
+        ("fedora-99", "aws", "Fedora 99", "untested"),
         ("debian-cloud/debian-12-bookworm-v20250513", "gce", "Debian 12", "booted"),
         ("debian-13-generic-amd64", "metal", "Debian 13", "booted"),
         ("137112412989/al2023-ami-2023.6.20250303.0-kernel-6.1-x86_64", "aws", "Amazon Linux 2023", "planned only"),
