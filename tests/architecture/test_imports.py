@@ -64,6 +64,7 @@ SIDE_EFFECT_FREE = (
     "agents.clouds.aws_partitions",
     "agents.clouds.protocol._TargetHealth",
     "agents.clouds.volume",
+    "agents.host._releases",
     "agents.host.distribution",
     "agents.host.exit_reason",
     "agents.stores.protocol.STORE_FULL",

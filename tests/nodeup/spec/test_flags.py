@@ -12,7 +12,7 @@ from nodeup.spec.flag_tables import KUBE_API_SERVER, KUBE_PROXY, KUBE_SCHEDULER,
 from nodeup.spec.flags import build_flags, format_quantity_as_decimal, join_flags_like_upstream
 from nodeup.spec.section import Section
 
-TABLES = {name: table for name, table in vars(flag_tables).items() if isinstance(table, tuple)}
+TABLES = {name: table for name, table in vars(flag_tables).items() if isinstance(table, tuple) and name != "SETTINGS"}
 
 
 @pytest.mark.parametrize(

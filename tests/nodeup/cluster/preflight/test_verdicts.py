@@ -232,7 +232,7 @@ def test_karpenter_finding_depends_on_the_addon(cluster: Path, addon: str, sever
 
 def test_effects_of_the_base_url_are_reported_only_if_a_group_needs_it(cluster: Path) -> None:
     def list_checks() -> set[str]:
-        return {finding.check for finding in check(cluster).findings} - {"os-untested"}
+        return {finding.check for finding in check(cluster).findings} - {"os-untested", "os-not-booted"}
 
     edit(find_worker_config(cluster), "KubeProxy", image=f"registry.k8s.io/kube-proxy:v1.34.0@sha256:{'a' * 64}")
     edit(cluster / "cluster-completed.spec", "spec", target={"terraform": {}})
