@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from typing import Literal, NamedTuple
 
 
@@ -20,9 +19,8 @@ class System(NamedTuple):
     has_minor_versions: bool = False
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Release:
-    """One release of a distribution."""
+class Release(NamedTuple):
+    """One release of a distribution. Unlike a dataclass, a named tuple does not slow down nodeup's start."""
 
     system: System
     #: The VERSION_ID in os-release, without a minor version. If it is empty, the entry covers every version.

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from dataclasses import KW_ONLY, dataclass
 from enum import Enum, auto
 from typing import NamedTuple
 
@@ -53,14 +52,12 @@ class Gate(NamedTuple):
     default_since: int
 
 
-@dataclass(frozen=True, slots=True)
-class Setting:
-    """One field of kops' KubeletConfigSpec."""
+class Setting(NamedTuple):
+    """One field of kops' KubeletConfigSpec. Unlike a dataclass, a named tuple does not slow down nodeup's start."""
 
     field: str
     type: Type
     on_change: OnChange
-    _: KW_ONLY
 
     #: The flag without its dashes, or "" if the setting is not passed as a flag.
     flag: str = ""
