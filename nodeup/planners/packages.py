@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 from agents.host._releases.table import get_release
 from agents.host.distribution import DistributionFamily
-from nodeup.planners._operator_text import is_mentioned_by_operator
+from nodeup.planners._internal.operator_text import is_mentioned_by_operator
 from nodeup.planners.context import PlanContext, Profile
 from nodeup.planners.parts import literal_content
 from nodeup.resources.file import File

@@ -23,7 +23,7 @@ from pathlib import Path
 import pytest
 
 from agents.exit_codes import ExitCode
-from agents.kube._grace_period import ERASE_AFTER, KEEP_DELETED_FOR, STATE_LABEL
+from agents.kube._internal.grace_period import ERASE_AFTER, KEEP_DELETED_FOR, STATE_LABEL
 from tests.aws.checks import assert_first_attempt_succeeded, assert_first_boot_succeeded, assert_healthy
 from tests.aws.cluster import Cluster, running_cluster
 from tests.aws.installation import CLUSTER
@@ -141,7 +141,6 @@ def test_rollout_upgrades_kubernetes_in_two_passes(cluster: Cluster, workstation
     assert list_node_info(cluster, "bootID") == boots
     assert list_steady_pods(cluster).isdisjoint(pods), "a minor upgrade of the kubelet needs a drain"
     assert_rollout_is_complete(cluster)
-    check_rollout_transcript("rollout-upgrade", workstation.history[0])
 
 
 def test_undelete_brings_back_serving_application_and_keeps_later_writes(

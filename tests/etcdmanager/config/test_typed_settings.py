@@ -13,15 +13,19 @@ from agents.errors import SpecError
 from agents.host.local import LocalHost
 from agents.values.etcd_quota import convert_size_to_bytes
 from etcdmanager.commands import record
-from etcdmanager.config._etcd_variables import describe_misspelled_etcd_variables
-from etcdmanager.config._former_names import keep_former_names, record_names
-from etcdmanager.config._ignored_settings import UNENCRYPTED
-from etcdmanager.config._recorder_variables import RECORDER_VARIABLES, check_recorder_environment, check_recorder_file
+from etcdmanager.config._internal.etcd_variables import describe_misspelled_etcd_variables
+from etcdmanager.config._internal.former_names import keep_former_names, record_names
+from etcdmanager.config._internal.ignored_settings import UNENCRYPTED
+from etcdmanager.config._internal.recorder_variables import (
+    RECORDER_VARIABLES,
+    check_recorder_environment,
+    check_recorder_file,
+)
 from etcdmanager.config.flags import load_manager_config
 from etcdmanager.config.identity import DataDirectoryLock
 from etcdmanager.config.spec import ManagerConfig
 from etcdmanager.config.variables import variable_for_flag
-from etcdmanager.operations.target._setting_warnings import log_misspelled_variables
+from etcdmanager.operations.target._internal.setting_warnings import log_misspelled_variables
 from etcdmanager.operations.target.node_config import require_node_config
 from etcdmanager.operations.target.node_settings import read_local_settings
 from etcdmanager.stored.backups.formats.encryption_keys import read_key_file
@@ -50,7 +54,8 @@ def load(text: str, *argv: str) -> ManagerConfig:
         ("  daily-backups-retention: 9d", "did you mean ETCD_MANAGER_DAILY_BACKUPS_RETENTION under env?"),
         ("  status-file:\n    no-deltas: true", "flags.status-file.no-deltas; move it under flags"),
         ("  cluster-name: b", "line 5: ignoring flags.cluster-name, because line 6 sets the same key"),
-        ("  env-file: /e", "pass --env-file on the command line"),
+        ("  config: /e", "pass --config on the command line"),
+        ("  key-file: /a\n  backup-encryption-key-file: /b", "flags.backup-encryption-key-file is the same setting"),
         ("env: {ETCD_NAME: a}", "the manager controls the member's identity and data location"),
         ("  peers: b=10.0.0.2:2380", "did you mean b=10.0.0.2?"),
         ("S3_SECRET=hunter2: x", "ignoring the unknown key S3_SECRET=…"),
@@ -70,7 +75,7 @@ def test_variables_of_etcd_and_stores_and_merge_keys_get_no_warning() -> None:
     "typed",
     [
         "backup-encryption-key-file: /k\nrequire-encryption: true",
-        "  key-file: /k",
+        "  encryption-key-file: /k",
         "  require-encryptoin: true",
         "encryption: {keys: /k}",
         "env: {ETCD_MANAGER_KEY_FILE: /k}",
