@@ -41,12 +41,13 @@ def name_image(release: Release) -> str:
 
 def test_clouds_page_states_the_level_that_preflight_reports_for_each_release() -> None:
     page = (ROOT / "docs/reference/clouds.md").read_text()
-    rows = re.findall(r"^\| (AWS|GCE|metal|any) \| (.+?) \| (.+?) \|", page, re.MULTILINE)
+    rows = re.findall(r"^\| ([\w, ]+) \| (.+?) \| ([\w ]+?)(?:,| \|)", page, re.MULTILINE)
     documented = {
         (release, cloud): level
-        for name, cell, level in rows
+        for clouds, cell, level in rows
         for release in find_named_releases(cell)
-        for cloud in (CloudProvider if name == "any" else [CloudProvider(name.lower())])
+        for cloud in CloudProvider
+        if clouds == "any" or cloud.value in clouds.lower().split(", ")
     }
     reported = {
         (release, cloud): rate_testing(recognize_image(name_image(release)), cloud)
