@@ -118,13 +118,13 @@ def test_k8s_local_is_gossip_unless_dns_is_none(tmp_path: Path, dns: str, proble
         ("ubuntu-os-cloud/ubuntu-2404-noble-amd64-v20260615", "gce", "Ubuntu 24.04", "planned only"),
         ("Canonical:ubuntu-24_04-lts:server:24.04.202606060", "azure", "Ubuntu 24.04", "mocked"),
         ("ubuntu-24-04-x64", "digitalocean", "Ubuntu 24.04", "mocked"),
-        ("ubuntu-28.04", "aws", "Ubuntu 28.04", "untested"),
+        ("fedora-99", "aws", "Fedora 99", "untested"),
         ("debian-cloud/debian-12-bookworm-v20250513", "gce", "Debian 12", "booted"),
         ("debian-13-generic-amd64", "metal", "Debian 13", "booted"),
         ("137112412989/al2023-ami-2023.6.20250303.0-kernel-6.1-x86_64", "aws", "Amazon Linux 2023", "planned only"),
         ("309956199498/RHEL-8.10.0_HVM-20250529-x86_64", "aws", "RHEL 8", "mocked"),
         ("792107900819/Rocky-10-EC2-Base-10.0-20250609.1.x86_64", "aws", "Rocky 10", "planned only"),
-        ("075585003325/Flatcar-stable-4152.2.3-hvm", "aws", "Flatcar", "untested"),
+        ("075585003325/Flatcar-stable-4152.2.3-hvm", "aws", "Flatcar", "planned only"),
         ("cos-cloud/cos-stable-77-12371-114-0", "gce", "Container-Optimized OS", "planned only"),
         ("kope.io/k8s-1.17-debian-stretch-amd64-hvm-ebs-2021-02-05", "aws", "Debian 9", "unsupported"),
         ("ami-0ab12204c2404d12e", "aws", None, "unknown"),
@@ -232,7 +232,7 @@ def test_karpenter_finding_depends_on_the_addon(cluster: Path, addon: str, sever
 
 def test_effects_of_the_base_url_are_reported_only_if_a_group_needs_it(cluster: Path) -> None:
     def list_checks() -> set[str]:
-        return {finding.check for finding in check(cluster).findings} - {"os-untested"}
+        return {finding.check for finding in check(cluster).findings} - {"os-untested", "os-not-booted"}
 
     edit(find_worker_config(cluster), "KubeProxy", image=f"registry.k8s.io/kube-proxy:v1.34.0@sha256:{'a' * 64}")
     edit(cluster / "cluster-completed.spec", "spec", target={"terraform": {}})
