@@ -279,12 +279,14 @@ def build_wheel(out: Path, tree: Path = ROOT) -> Path:
         shutil.copytree(tree, source, ignore=ignored)
         pip = [str(ROOT / ".venv/bin/python"), "-m", "pip", "-q", "--disable-pip-version-check"]
         subprocess.run(
-            [*pip, "wheel", "--no-deps", "--no-build-isolation", "-w", str(out), str(source)],
+            [*pip, "wheel", "--no-deps", "--no-build-isolation", "-w", scratch, str(source)],
             check=True,
             env=os.environ | {"SOURCE_DATE_EPOCH": str(ZIP_EPOCH)},
         )
-    (wheel,) = out.glob("node_agents-*.whl")
-    return wheel
+        # `out` may still have the wheel of an earlier version.
+        (wheel,) = Path(scratch).glob("node_agents-*.whl")
+        out.mkdir(parents=True, exist_ok=True)
+        return Path(shutil.move(wheel, out / wheel.name))
 
 
 def open_payload(executable: Path) -> tarfile.TarFile:
