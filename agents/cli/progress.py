@@ -5,11 +5,12 @@
 
 The next output erases the line. The line is never written to a pipe or a file, and it is not shown while the command is
 prompting for input or drawing the screen itself. `StepReporter` adds the current step of a long command. A command
-that knows how far it is can draw its own bar instead (`draw_progress_bar`).
+that knows how far it is can draw its own bar instead (`draw_progress_bar`), which the next output erases too.
 """
 
 from __future__ import annotations
 
+import math
 import os
 import sys
 import threading
@@ -31,11 +32,14 @@ _HOME = "\x1b[H"
 
 @contextmanager
 def show_progress_line(what: str, *, quiet_seconds: float = QUIET_SECONDS) -> Iterator[None]:
-    """Show a label (`what`) and the elapsed time while the block runs. Do nothing if stderr is not a terminal."""
-    if not sys.stderr.isatty() or os.environ.get("TERM") == "dumb":
+    """Show a label (`what`) and the elapsed time while the block runs. Do nothing if stderr is not a terminal.
+
+    If `quiet_seconds` is infinite, the label is never shown, but output still erases a progress bar.
+    """
+    if not sys.stderr.isatty():
         yield
         return
-    line = _ProgressLine(what, sys.stderr, quiet_seconds)
+    line = _ProgressLine(what, sys.stderr, math.inf if os.environ.get("TERM") == "dumb" else quiet_seconds)
     streams = sys.stdout, sys.stderr
     sys.stdout = _ProgressAwareStream(sys.stdout, line)
     sys.stderr = _ProgressAwareStream(sys.stderr, line)
@@ -60,8 +64,12 @@ def draw_progress_bar(line: str) -> None:
     """Replace the terminal's current line with `line`, which is cut to fit. An empty line erases the bar."""
     import shutil
 
-    sys.stderr.write(_CLEAR + line[: shutil.get_terminal_size((_DEFAULT_BAR_COLUMNS, 0)).columns - 1])
-    sys.stderr.flush()
+    text = line[: shutil.get_terminal_size((_DEFAULT_BAR_COLUMNS, 0)).columns - 1]
+    if isinstance(stream := sys.stderr, _ProgressAwareStream):
+        stream.draw_bar(text)
+    else:
+        stream.write(_CLEAR + text)
+        stream.flush()
 
 
 class StepReporter:
@@ -73,7 +81,7 @@ class StepReporter:
 
     def show(self, text: str) -> None:
         """Show `text` as the current step. An empty text clears the step."""
-        if isinstance(stream := sys.stderr, _ProgressAwareStream):
+        if isinstance(stream := sys.stderr, _ProgressAwareStream) and stream.shows_steps:
             stream.set_step(text)
         elif text and (now := self._monotonic()) - self._logged_at >= _LOG_INTERVAL_SECONDS:
             self._logged_at = now
@@ -91,7 +99,11 @@ class _ProgressLine:
         self._started_at = self._last_output_at = time.monotonic()
         self._lock = threading.RLock()
         self._stopped = threading.Event()
+        #: False if only bars are drawn.
+        self.is_enabled = math.isfinite(quiet_seconds)
         self._is_shown = False
+        #: True if the line on the screen is the command's own bar.
+        self._is_bar = False
         #: True if the cursor is in the middle of a line, for example after a prompt.
         self._is_mid_line = False
         #: True if the command draws the whole screen itself, as `--watch` does.
@@ -99,11 +111,11 @@ class _ProgressLine:
 
     def draw_until_stopped(self) -> None:
         """Redraw the line every second while there is no other output, until `stop` is called."""
-        while not self._stopped.wait(min(1.0, self._quiet / 2)):
+        while self.is_enabled and not self._stopped.wait(min(1.0, self._quiet / 2)):
             with self._lock:
                 now = time.monotonic()
                 if (
-                    not (self._is_mid_line or self._is_full_screen or self._stopped.is_set())
+                    not (self._is_bar or self._is_mid_line or self._is_full_screen or self._stopped.is_set())
                     and now - self._last_output_at >= self._quiet
                 ):
                     text = f"{self._label}: {now - self._started_at:.0f} s" + (f", {self.step}" if self.step else "")
@@ -111,6 +123,15 @@ class _ProgressLine:
                     self._terminal.write(_CLEAR + text[: self._count_columns() - 1])
                     self._terminal.flush()
                     self._is_shown = True
+
+    def draw_bar(self, text: str) -> None:
+        """Show `text` in place of the elapsed time, until the next bar or output."""
+        with self._lock:
+            self._terminal.write(_CLEAR + text)
+            self._terminal.flush()
+            self._last_output_at = time.monotonic()
+            self._is_shown = self._is_bar = bool(text)
+            self._is_mid_line = False
 
     def write(self, stream: TextIO, text: str) -> int:
         """Erase the progress line, then write the command's output."""
@@ -147,7 +168,7 @@ class _ProgressLine:
         if self._is_shown:
             self._terminal.write(_CLEAR)
             self._terminal.flush()
-            self._is_shown = False
+            self._is_shown = self._is_bar = False
 
 
 class _ProgressAwareStream:
@@ -160,8 +181,15 @@ class _ProgressAwareStream:
     def write(self, text: str) -> int:
         return self._line.write(self._stream, text)
 
+    @property
+    def shows_steps(self) -> bool:
+        return self._line.is_enabled
+
     def set_step(self, text: str) -> None:
         self._line.step = text
+
+    def draw_bar(self, text: str) -> None:
+        self._line.draw_bar(text)
 
     def writelines(self, lines: list[str]) -> None:
         self.write("".join(lines))

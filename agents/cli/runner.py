@@ -63,13 +63,16 @@ def _make_progress_indicator(
 ) -> AbstractContextManager[None]:
     """Return a context manager that shows the elapsed time while a command runs in a terminal.
 
-    Nothing is shown with --quiet, or for commands that run indefinitely (`endless`).
+    The time is not shown with --quiet, or for commands that run indefinitely (`endless`). In every case, log records
+    and other output first erase a progress bar.
     """
-    if not sys.stderr.isatty() or options.verbosity < 0 or vars(arguments).get("endless"):
+    if not sys.stderr.isatty():
         return nullcontext()
-    from agents.cli.progress import show_progress_line
+    from agents.cli.progress import QUIET_SECONDS, show_progress_line
 
-    return show_progress_line(next((word for word in argv if not word.startswith("-")), "running"))
+    is_hidden = options.verbosity < 0 or vars(arguments).get("endless")
+    label = next((word for word in argv if not word.startswith("-")), "running")
+    return show_progress_line(label, quiet_seconds=float("inf") if is_hidden else QUIET_SECONDS)
 
 
 def run_with_error_handling(act: Callable[[], int], *, as_json: bool = False) -> int:

@@ -19,24 +19,33 @@ from agents.cli.progress import _ProgressLine
 pytestmark = pytest.mark.extended
 
 PROGRAM = """
-import sys, time
+import logging, sys, time
 from agents.cli.options import add_common_options, get_common_options
 from agents.cli.output import print_result
 from agents.cli.parser import Parser
+from agents.cli.progress import draw_progress_bar
 from agents.cli.runner import run_command
 
 def slow(arguments):
     line, limit = getattr(sys.stderr, "_line", None), time.monotonic() + 60
-    while line is not None and not line._is_shown and time.monotonic() < limit:
+    while line is not None and line.is_enabled and not line._is_shown and time.monotonic() < limit:
         time.sleep(0.02)
     print_result(get_common_options(arguments), "Slow", {}, "NAME  AGE\\n+ done", shows_changes=True)
+
+def draw(arguments):
+    for level in (logging.DEBUG, logging.INFO, logging.WARNING, logging.ERROR):
+        draw_progress_bar("bar 50%")
+        logging.getLogger("agents.test").log(level, "record")
+    draw_progress_bar("bar 90%")
 
 def build():
     parser = Parser(prog="program")
     add_common_options(parser)
-    verb = parser.add_subparsers(required=True).add_parser("slow")
-    add_common_options(verb)
-    verb.set_defaults(run=slow)
+    verbs = parser.add_subparsers(required=True)
+    for name, run, endless in (("slow", slow, False), ("draw", draw, False), ("serve", draw, True)):
+        verb = verbs.add_parser(name)
+        add_common_options(verb)
+        verb.set_defaults(run=run, endless=endless)
     return parser
 
 sys.exit(run_command(sys.argv[1:], build))
@@ -76,6 +85,19 @@ def test_slow_command_shows_progress_line_and_erases_it() -> None:
 )
 def test_quiet_and_no_color_options_produce_plain_output(words: tuple[str, ...], variables: dict[str, str]) -> None:
     assert run_in_terminal(*words, **variables) == "NAME  AGE\n+ done\n"
+
+
+@pytest.mark.parametrize(
+    ("words", "term", "count"),
+    [("draw -v", "xterm", 4), ("draw -q", "xterm", 2), ("serve", "xterm", 3), ("draw --log-json", "dumb", 3)],
+)
+def test_log_record_never_shares_a_line_with_a_progress_bar(words: str, term: str, count: int) -> None:
+    output = run_in_terminal(*words.split(), TERM=term)
+
+    screen = [line.rpartition("\r\x1b[K")[2] for line in output.split("\n")]
+    assert "bar 50%" in output
+    assert not any("bar" in line for line in screen)
+    assert sum("record" in line for line in screen) == count
 
 
 def test_piped_output_has_no_progress_or_color() -> None:
