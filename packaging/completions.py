@@ -1,6 +1,6 @@
 """Generate the bash, zsh and fish completion files for the packages.
 
-The files are the output of `PROGRAM completion SHELL`. They are static, so completing a word starts no program.
+The files are replaced together with the programs, so they are static: completing a word starts no program.
 """
 
 from __future__ import annotations

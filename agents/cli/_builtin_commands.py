@@ -1,13 +1,14 @@
 """The `help`, `version` and `completion` subcommands, which nodeup, protokube and etcd-manager share.
 
-shtab generates the completion scripts. It is imported only when `completion` runs.
+shtab generates the completion scripts. It is imported only when the user presses Tab (see `_completion`).
 """
 
 from __future__ import annotations
 
 import argparse
+import os
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 
 from agents.cli.options import add_common_options, get_common_options
 from agents.cli.output import print_result
@@ -33,7 +34,7 @@ def add_builtin_commands(subparsers: argparse._SubParsersAction[Parser], build: 
     completion = subparsers.add_parser("completion", help=text, description=text)
     completion.add_argument("shell", choices=SHELLS, metavar="SHELL", help="bash, zsh or fish")
     add_common_options(completion)
-    completion.set_defaults(run=lambda arguments: _print_completion(arguments, build))
+    completion.set_defaults(run=lambda arguments: _print_completion(arguments, build, completion.prog.split()[0]))
 
     # `rewrite_help_command` turns most forms of `help COMMAND` into `COMMAND --help` before parsing. This parser
     # handles the rest, and lists `help` in the help text, the man pages and the completions.
@@ -46,11 +47,14 @@ def add_builtin_commands(subparsers: argparse._SubParsersAction[Parser], build: 
     help_parser.set_defaults(run=lambda arguments: _print_help(build, arguments.topic or "", lists_all=arguments.all))
 
 
-def build_completion_script(build: ParserFactory, shell: str) -> str:
-    """Return a static script that completes commands, options and their choices, and file names otherwise."""
+def build_completion_script(build: ParserFactory, shell: str, *, only: Collection[str] | None = None) -> str:
+    """Return a static script that completes commands, options and their choices, and file names otherwise.
+
+    `only` limits the subcommands whose arguments the script knows.
+    """
     import shtab
 
-    parser = build_full_parser(build)
+    parser = build_full_parser(build, only=only)
     if shell == "bash":
         # Leave file names to readline, which also handles `--option=PATH`, `~` and quoting.
         return f"{shtab.complete(parser, shell)}\ncompopt -o default {parser.prog}\n"
@@ -58,12 +62,13 @@ def build_completion_script(build: ParserFactory, shell: str) -> str:
     return shtab.complete(parser, shell).rstrip("\n") + "\n"
 
 
-def build_full_parser(build: ParserFactory) -> argparse.ArgumentParser:
-    """Return a parser with the arguments of all subcommands. This imports every subcommand's module."""
+def build_full_parser(build: ParserFactory, *, only: Collection[str] | None = None) -> argparse.ArgumentParser:
+    """Return a parser with the arguments of all subcommands, or those in `only`. This imports their modules."""
     parser = build("")
     subcommands = get_subcommand_parsers(parser)
     for name in subcommands:
-        subcommands[name] = get_subcommand_parsers(build(name))[name]
+        if only is None or name in only:
+            subcommands[name] = get_subcommand_parsers(build(name))[name]
     return parser
 
 
@@ -97,6 +102,11 @@ def _print_version(arguments: argparse.Namespace, parser: argparse.ArgumentParse
     print_result(get_common_options(arguments), "Version", content, f"{prefix} {version}")
 
 
-def _print_completion(arguments: argparse.Namespace, build: ParserFactory) -> None:
-    script = build_completion_script(build, arguments.shell)
+def _print_completion(arguments: argparse.Namespace, build: ParserFactory, program: str) -> None:
+    from agents.cli._completion.loaders import LINE_VARIABLE, build_loader
+
+    if (line := os.environ.get(LINE_VARIABLE)) is None:
+        script = build_loader(program, arguments.shell)
+    else:
+        script = build_completion_script(build, arguments.shell, only=line.split())
     print_result(get_common_options(arguments), "Completion", {"shell": arguments.shell, "script": script}, script)

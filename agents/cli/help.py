@@ -44,7 +44,7 @@ _BUILTIN_EXAMPLES = {
     mkdir -p ~/.config/fish/completions
     {program} completion fish > ~/.config/fish/completions/{program}.fish
 
-    # Enable completion in the current bash session only
+    # Enable completion in the current bash session, or in ~/.bashrc
     source <({program} completion bash)
     """,
     "version": """

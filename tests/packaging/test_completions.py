@@ -49,6 +49,10 @@ def installed(tmp_path_factory: pytest.TempPathFactory) -> Path:
         (root / name.lstrip("/")).parent.mkdir(parents=True, exist_ok=True)
         (root / name.lstrip("/")).write_text(text)
     (root / "kube_env.yaml").touch()
+    (root / "bin").mkdir()
+    for program, module in MODULES.items():
+        (root / "bin" / program).write_text(f'#!/bin/sh\nPYTHONPATH={ROOT} exec {sys.executable} -m {module} "$@"\n')
+        (root / "bin" / program).chmod(0o755)
     return root
 
 
@@ -118,18 +122,53 @@ def test_fish_shows_help_text_for_commands(installed: Path) -> None:
     assert candidates == ["backup-now\trequest a backup and wait for it to complete"]
 
 
-@pytest.mark.parametrize("program", MODULES)
-@pytest.mark.parametrize("shell", INSTALL_PATHS)
-def test_completion_command_prints_the_packaged_script(installed: Path, program: str, shell: str) -> None:
-    result = run_program(program, "completion", shell)
-    assert (result.returncode, result.stderr) == (ExitCode.OK, "")
-    assert result.stdout == find_script(installed, program, shell).read_text()
+@pytest.mark.parametrize(
+    ("setup", "line", "expected"),
+    [
+        ("bash", "etcd-manager --json restore-b\t--discard-n", "--discard-newer"),
+        ("bash", "nodeup plan --conf=kube_", "--conf=kube_env.yaml"),
+        ("bash", "protokube permit-format --rea", "--reason"),
+        ("zsh", "etcd-manager restore-b\t--discard-n", "--discard-newer"),
+        ("zsh from fpath", "nodeup bundle cr", "create"),
+    ],
+)
+def test_printed_script_completes_by_running_the_program(installed: Path, setup: str, line: str, expected: str) -> None:
+    program = line.split(maxsplit=1)[0]
+    compinit = "autoload -Uz compinit; compinit -u -D"
+    commands = {
+        "bash": f"source <({program} completion bash)",
+        "zsh": f"source <({program} completion zsh); {compinit}",
+        "zsh from fpath": f"mkdir own; {program} completion zsh > own/_{program}; fpath=($PWD/own $fpath); {compinit}",
+    }
+    argv = ["bash", "--norc", "-i"] if setup == "bash" else ["zsh", "-f", "-i"]
+    if not shutil.which(argv[0]):
+        pytest.skip("needs zsh")
+    assert complete_in_terminal(argv, f"PATH=$PWD/bin:$PATH; {commands[setup]}", line, installed) == expected
+
+
+@pytest.mark.skipif(not shutil.which("fish"), reason="needs fish")
+@pytest.mark.parametrize(("line", "expected"), [CASES[1], CASES[2], JOINED_VALUE_CASE])
+def test_printed_script_completes_in_fish(installed: Path, line: str, expected: str) -> None:
+    command = f"set -p PATH $PWD/bin; {line.split(maxsplit=1)[0]} completion fish | source; complete -C '{line}'"
+    output = subprocess.check_output(["fish", "--no-config", "-c", command], cwd=installed, text=True)
+    assert output.split()[0] == expected
+
+
+@pytest.mark.parametrize("module", MODULES.values())
+def test_completion_command_imports_no_more_than_the_version_command(module: str) -> None:
+    def list_imports(*words: str) -> set[str]:
+        code = f"import sys, {module}; {module}.main(); print(*sys.modules, file=sys.stderr)"
+        done = subprocess.run([sys.executable, "-c", code, *words], cwd=ROOT, capture_output=True, check=True)
+        return set(done.stderr.decode().split())
+
+    extra = list_imports("completion", "bash") - list_imports("version")
+    assert extra == {"agents.cli._completion", "agents.cli._completion.loaders"}
 
 
 @pytest.mark.parametrize("program", MODULES)
-def test_completion_command_accepts_common_options_before_its_name(installed: Path, program: str) -> None:
+def test_completion_command_accepts_common_options_before_its_name(program: str) -> None:
     document = json.loads(run_program(program, "--json", "-v", "completion", "zsh").stdout)
-    assert (document["kind"], document["script"]) == ("Completion", find_script(installed, program, "zsh").read_text())
+    assert (document["kind"], document["script"]) == ("Completion", run_program(program, "completion", "zsh").stdout)
 
 
 def test_completion_command_rejects_unsupported_shell() -> None:

@@ -1,0 +1,1 @@
+"""Shell completion that costs nothing until the user presses Tab."""
