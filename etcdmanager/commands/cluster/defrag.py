@@ -24,7 +24,6 @@ from etcdmanager.commands.cluster._request_plan import add_pause_warning, refuse
 from etcdmanager.commands.common.target import add_cluster_arguments, resolve_target
 from etcdmanager.daemon.status.formatting import format_size
 from etcdmanager.daemon.status.model import MemberStatus
-from etcdmanager.daemon.status.read import read_report
 from etcdmanager.operations.maintenance.defrag_plan import (
     _check_disk_space,
     bytes_in_use,
@@ -33,6 +32,7 @@ from etcdmanager.operations.maintenance.defrag_plan import (
 )
 from etcdmanager.operations.maintenance.member_requests import request_member_change
 from etcdmanager.operations.maintenance.membership_safety import check_report_is_usable
+from etcdmanager.operations.target._reports.verdict import read_judged_report
 from etcdmanager.operations.target.upstream_refusals import require_native_leader
 from etcdmanager.stored.control.member_requests import MemberOperation, MemberResponse
 
@@ -58,7 +58,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     require_native_leader(
         target, ignored="requests to defragment", instead="run `etcdctl defrag` on one member at a time"
     )
-    report = read_report(target.store, target.etcd)
+    report = read_judged_report(target)
     rows = select_members_to_defragment(report, arguments.member)
     items = [{"member": row.name, "dbSizeBytes": row.db_size_bytes, "dbInUseBytes": bytes_in_use(row)} for row in rows]
     # A stale report is acceptable if only the plan is shown.

@@ -20,7 +20,6 @@ from etcdmanager.commands.cluster._output import print_status
 from etcdmanager.commands.cluster._request_plan import add_pause_warning, refuse
 from etcdmanager.commands.common.backup_argument import parse_etcd_and_name
 from etcdmanager.commands.common.target import add_target_options, resolve_target
-from etcdmanager.daemon.status.liveness import read_live_report
 from etcdmanager.daemon.status.read import ClusterReport
 from etcdmanager.operations.maintenance.member_removal import MemberRemoval, plan_member_removal
 from etcdmanager.operations.maintenance.member_requests import request_member_change
@@ -28,6 +27,7 @@ from etcdmanager.operations.maintenance.membership_safety import (
     find_best_follower,
     find_member_status,
 )
+from etcdmanager.operations.target._reports.verdict import read_judged_report
 from etcdmanager.operations.target.target import Target
 from etcdmanager.operations.target.upstream_refusals import require_native_leader
 from etcdmanager.stored.control.member_requests import MemberOperation
@@ -77,7 +77,7 @@ def _run(arguments: argparse.Namespace, verb: MemberOperation) -> ExitCode:
     etcd, name = parse_etcd_and_name(arguments, default="" if is_move else None)
     target = resolve_target(arguments, etcd)
     require_native_leader(target, ignored="requests about members", instead="use etcdctl on a control-plane node")
-    report = read_live_report(target.store, target.etcd)
+    report = read_judged_report(target)
     if is_move:
         member = find_member_status(report, name).name if name else find_best_follower(report)
         plan = _build_move_plan(report, member)

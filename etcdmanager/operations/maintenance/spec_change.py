@@ -9,7 +9,7 @@ from agents.errors import NotFoundError, RefusedError, SpecError, none_on_error
 from agents.values._counts import count_of
 from etcdmanager.config.spec import ClusterSpec
 from etcdmanager.daemon.status.advice import insert_cluster_name
-from etcdmanager.daemon.status.read import ClusterReport, read_report
+from etcdmanager.daemon.status.read import ClusterReport
 from etcdmanager.daemon.status.upstream import RESTART_STEP, find_upstream_cluster
 from etcdmanager.etcd.quorum import quorum_size
 from etcdmanager.operations.maintenance.spec_checks import (
@@ -19,6 +19,7 @@ from etcdmanager.operations.maintenance.spec_checks import (
     require_unchanged_spec,
     resolve_etcd_version,
 )
+from etcdmanager.operations.target._reports.verdict import read_judged_report
 from etcdmanager.operations.target.target import Target
 
 #: According to the etcd documentation, more than seven members slow down every write without adding useful fault
@@ -52,7 +53,7 @@ def plan_spec_change(target: Target, *, member_count: int, etcd_version: str) ->
     """
     # Treat a corrupt spec as missing, because it can be repaired only by writing a new one.
     before = none_on_error(SpecError, target.control.read_spec)
-    report = none_on_error(NotFoundError, lambda: read_report(target.store, target.etcd))
+    report = none_on_error(NotFoundError, lambda: read_judged_report(target))
     version = str(resolve_etcd_version(etcd_version, option="--etcd-version", report=report)) if etcd_version else ""
     after = _build_desired_spec(before, member_count, version)
     current_report = None if report is None or report.is_stale(datetime.now(UTC)) else report

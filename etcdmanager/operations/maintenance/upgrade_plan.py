@@ -13,13 +13,14 @@ from etcdmanager.daemon.leader.rules.versions_path import MemberVersions
 from etcdmanager.daemon.leader.rules.versions_plan import VersionPlan, build_version_plan
 from etcdmanager.daemon.status.advice import insert_cluster_name
 from etcdmanager.daemon.status.model import MemberStatus
-from etcdmanager.daemon.status.read import ClusterReport, read_report
+from etcdmanager.daemon.status.read import ClusterReport
 from etcdmanager.operations.maintenance.membership_safety import no_members_error
 from etcdmanager.operations.maintenance.spec_checks import (
     check_spec_is_not_static,
     check_version_has_no_known_defect,
     resolve_etcd_version,
 )
+from etcdmanager.operations.target._reports.verdict import read_judged_report
 from etcdmanager.operations.target.target import Target
 
 #: Error codes of upgrade blockers that --anyway does not override, because installing binaries cannot fix them. With
@@ -64,7 +65,7 @@ def plan_upgrade(target: Target, requested: str) -> UpgradePlan:
         NotFoundError: If the store has no cluster spec.
         TransientError: If the leader's report lists no voting members.
     """
-    report = read_report(target.store, target.etcd)
+    report = read_judged_report(target)
     spec = target.control.read_spec()
     if spec is None:
         raise NotFoundError(

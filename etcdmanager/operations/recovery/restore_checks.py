@@ -3,17 +3,18 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, replace
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 
-from agents.errors import NotFoundError, RefusedError, SpecError
+from agents.errors import AccessError, NotFoundError, RefusedError, SpecError, none_on_error
 from agents.values.timestamps import format_second, format_timestamp
 from agents.values.versions import Version
 from etcdmanager.config.spec import KOPS_CLUSTERS, ClusterSpec, manager_unit_name
 from etcdmanager.daemon.status.advice import insert_cluster_name
-from etcdmanager.daemon.status.read import read_report
-from etcdmanager.daemon.status.versions import read_cluster_versions
+from etcdmanager.daemon.status.read import ClusterReport
+from etcdmanager.daemon.status.versions import build_reported_versions
 from etcdmanager.operations.maintenance.membership_safety import find_unresponsive_members_with_data
 from etcdmanager.operations.recovery.cancel import cancel_queued_restore, restore_in_progress_error
+from etcdmanager.operations.target._reports.verdict import is_summary_outdated, read_judged_report
 from etcdmanager.operations.target.target import Target
 from etcdmanager.stored.backups.formats.restorable import ClusterVersions, choose_restore_version, parse_data_version
 from etcdmanager.stored.backups.restoring.safety_rules import (
@@ -57,6 +58,8 @@ class RestoreCheckResult:
     #: The name of the earlier restore command that this restore replaces (--supersede), or "" if there is none. Only a
     #: restore that is stuck after its point of no return can be replaced.
     supersedes: str = ""
+    #: The leader's status as `status` judges it, or None if it cannot be read.
+    status: ClusterReport | None = None
 
 
 def check_restore(
@@ -91,16 +94,19 @@ def check_restore(
         clone=overrides.clone,
     )
     last = _find_last_restore(control)
+    status = none_on_error(AccessError, lambda: none_on_error(NotFoundError, lambda: read_judged_report(target)))
+    now = datetime.now(UTC)
     live = _update_report(control.read_leader_report(), last)
     chosen = infer_cluster_id(chosen, live)
-    versions = read_cluster_versions(target.store, target.etcd, spec) or ClusterVersions(wanted=spec.version)
+    versions = build_reported_versions(spec, status, now) or ClusterVersions(wanted=spec.version)
     version = choose_restore_version(parse_data_version(chosen.server_version, chosen.storage_version), versions)
     if isinstance(version, Version) and version != spec.version:
         spec = replace(spec, etcd_version=str(version))
-    spec = _spec_without_gone_members(target, spec, overrides.gone)
+    if overrides.gone:
+        spec = _spec_without_gone_members(status or read_judged_report(target), spec, overrides.gone, now)
     unresponsive: tuple[str, ...] = ()
     if live is not None and not live.has_quorum:
-        unresponsive = find_unresponsive_members_with_data(read_report(target.store, target.etcd))
+        unresponsive = find_unresponsive_members_with_data(status or read_judged_report(target))
     situation = RestoreTargetState(
         versions=versions,
         spec=spec,
@@ -108,7 +114,9 @@ def check_restore(
         silent=unresponsive,
         last=last,
         pause=view.pause,
-        now=datetime.now(UTC),
+        now=now,
+        is_live_outdated=live is not None and is_summary_outdated(live, status, now),
+        clock_offset=timedelta() if status is None else status.clock_offset,
     )
     if not request.clone and is_origin_unknown(request, chosen, situation):
         situation = replace(situation, ancestry=_read_ancestry(target, control, view))
@@ -120,7 +128,7 @@ def check_restore(
         )
         for entry in check_restore_rules(request, chosen, situation)
     )
-    return RestoreCheckResult(chosen=chosen, found=situation, refused=refused, supersedes=stuck)
+    return RestoreCheckResult(chosen=chosen, found=situation, refused=refused, supersedes=stuck, status=status)
 
 
 def _choose_expected_name(target: Target, recorded: str) -> str:
@@ -245,7 +253,9 @@ def _find_superseded_restore(target: Target, control: ControlStore, view: Contro
     raise restore_in_progress_error(target, control, first.command)
 
 
-def _spec_without_gone_members(target: Target, spec: ClusterSpec, gone: tuple[str, ...]) -> ClusterSpec:
+def _spec_without_gone_members(
+    report: ClusterReport, spec: ClusterSpec, gone: tuple[str, ...], now: datetime
+) -> ClusterSpec:
     """Return the spec with its member count reduced by the members that the operator declared lost with --gone.
 
     The cluster later grows back to the count in the control store as new machines join. A machine that was already
@@ -255,9 +265,6 @@ def _spec_without_gone_members(target: Target, spec: ClusterSpec, gone: tuple[st
         NotFoundError: If a name in `gone` cannot be a member.
         RefusedError: If a member in `gone` was responding at the time of the leader's last report.
     """
-    if not gone:
-        return spec
-    report = read_report(target.store, target.etcd)
     responses = {row.name: row.answers for row in report.members}
     # A name in --gone may be missing from the report: after the loss of all machines, the new managers do not know the
     # members that never came back. Accept such a name only if every known member either responds or is also in --gone.
@@ -272,8 +279,10 @@ def _spec_without_gone_members(target: Target, spec: ClusterSpec, gone: tuple[st
             )
         if responses.get(name):
             reported_at = format_second(report.told_at) if report.told_at is not None else "an unknown time"
+            # A stale report does not prove that the member is gone either. The restore needs a leader, which reports.
+            verdict = "and no leader has reported since" if report.is_stale(now) else "so the member is not gone"
             raise RefusedError(
-                f"--gone {name}: its manager responded at {reported_at}, so the member is not gone",
+                f"--gone {name}: its manager responded at {reported_at}, {verdict}",
                 code="gone-answers",
                 hint="if the machine has been shut down since then, retry in 30 seconds; otherwise omit it from --gone",
             )

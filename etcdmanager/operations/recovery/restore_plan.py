@@ -12,7 +12,7 @@ from typing import IO, TYPE_CHECKING
 from agents.diagnostics.diagnosis import try_observe, value_or_none
 from agents.errors import NotFoundError, RefusedError, VerificationError
 from agents.values.backup_layout import DELTAS
-from etcdmanager.daemon.status.read import ClusterReport, read_report
+from etcdmanager.daemon.status.read import ClusterReport
 from etcdmanager.daemon.status.upstream import (
     RollbackEvidence,
     find_rollback_evidence,
@@ -170,7 +170,7 @@ def plan_restore(
         without_data=find_newer_without_data(listed, stored),
         own_store=_differing_local_store(target, target.config_path),
         beyond=_find_later_deltas(backups, listed, stored, chosen) if must_verify and point is None else None,
-        told=None if is_upstream else value_or_none(try_observe(lambda: read_report(target.store, target.etcd))),
+        told=None if is_upstream else checks.status,
         is_upstream=is_upstream,
         is_executor_unknown=not is_upstream and not has_native_manager_led(target.store),
         rollback=rollback,

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable
+from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from types import SimpleNamespace
@@ -17,6 +18,11 @@ from etcdmanager.cli import run_command_line
 from etcdmanager.config.spec import ClusterSpec
 from etcdmanager.daemon.election.lock_record import TTL
 from etcdmanager.daemon.status import liveness
+from etcdmanager.operations.recovery.restore_checks import RestoreOverrides, check_restore
+from etcdmanager.operations.target.target import Target
+from etcdmanager.stored.backups.restoring.safety_rules import RestoreCandidate
+from etcdmanager.stored.control.leader_report import LeaderReport
+from etcdmanager.stored.control.restore_command import BackupPosition
 from etcdmanager.stored.control.store import ControlStore
 from tests.etcdmanager.cli.status_documents import HEALTHY_MEMBERS, build_status_document, make_member_row
 
@@ -42,6 +48,26 @@ class ReportingCluster:
         lock = {"holder": holder, "epoch": 1, **{key: format_timestamp(value) for key, value in times.items()}}
         self.store.write("control/_lock.json", json.dumps(lock).encode())
         self.store.write("control/_status.json", build_status_document(*members, told_at=at - timedelta(seconds=20)))
+        summary = LeaderReport(
+            reported_at=at - timedelta(seconds=20),
+            leader="etcd-a",
+            epoch=1,
+            has_quorum=True,
+            revision=50,
+            etcd_version="3.5.16",
+            healthy=("etcd-a",),
+            members=("etcd-a",),
+        )
+        ControlStore(self.store).write_leader_report(summary)
+
+    def list_restore_refusals(self, source: str = "prod.example.com") -> list[str]:
+        """Return the rules that forbid restoring an older backup of the cluster `source`."""
+        target = Target(cluster="prod.example.com", etcd="main", store=self.store)
+        backup = RestoreCandidate(taken_at=datetime.now(UTC), end=BackupPosition(revision=5), server_version="3.5.16")
+        result = check_restore(
+            target, target.control, replace(backup, cluster=source), RestoreOverrides(), own_spec=None
+        )
+        return [refusal.code for refusal in result.refused]
 
     def sleep(self, seconds: float) -> None:
         self.waited_seconds += seconds
@@ -86,6 +112,9 @@ def test_commands_do_not_show_members_as_healthy_after_leader_is_gone(
     assert "yes" not in cluster.run("members")[1].split()
     assert "ok" not in cluster.run("watch", "--count", "1")[1].split()
     assert cluster.run("members", "--safe-to-stop", "etcd-b")[0] == ExitCode.FINDING
+    assert "S3-newer-data" not in cluster.list_restore_refusals()
+    assert "S8-other-cluster" in cluster.list_restore_refusals(source="")
+    assert "nobody-told-lately" in cluster.run("defrag", "--yes", "--cluster", "prod.example.com", "--json")[1]
 
 
 def test_doctor_reports_missing_leader_as_soon_as_lock_expires(cluster: ReportingCluster) -> None:
@@ -104,6 +133,7 @@ def test_live_cluster_is_not_stale_if_local_clock_is_wrong(cluster: ReportingClu
     assert code == ExitCode.OK
     assert 20 <= json.loads(text)["items"][0]["ageSeconds"] < 80
     assert cluster.run("members", "--safe-to-stop", "etcd-b")[0] == ExitCode.OK
+    assert "S3-newer-data" in cluster.list_restore_refusals()
 
 
 def test_members_with_data_replaced_by_restore_do_not_count_as_serving(cluster: ReportingCluster) -> None:

@@ -17,7 +17,7 @@ total loss needs no override.
 
 from __future__ import annotations
 
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
 
 from agents.values._counts import count_of
@@ -164,6 +164,17 @@ class RestoreTargetState:
     #: The members' etcd versions, or None if only the version in `spec` is known.
     versions: ClusterVersions | None = None
     now: datetime
+    #: True if `live` is known to be out of date, however recent it is.
+    is_live_outdated: bool = False
+    #: How far the leader's clock is ahead of `now`, if that was measured.
+    clock_offset: timedelta = timedelta()
+    #: `live` if it describes the present, and otherwise None. Every statement about the cluster's health uses this.
+    current: LeaderReport | None = field(init=False)
+
+    def __post_init__(self) -> None:
+        live = self.live
+        is_fresh = live is not None and is_leader_report_fresh(live, self.now + self.clock_offset)
+        object.__setattr__(self, "current", live if is_fresh and not self.is_live_outdated else None)
 
 
 def check_restore_rules(
@@ -194,8 +205,8 @@ def _check_newer_data(
     etcd does not respond. The leader repeats this check with current member data
     (`rules.restore_refusals.reject_newer_data`). Checking here as well saves the operator the wait.
     """
-    live = state.live
-    if intent.discard_newer or live is None or not is_leader_report_fresh(live, state.now):
+    live = state.current
+    if intent.discard_newer or live is None:
         return None
     end = chosen.end
     if end.may_lack_data(revision=live.revision, cluster_id=live.cluster_id):
@@ -244,7 +255,8 @@ def is_origin_unknown(wish: RestoreOptions, chosen: RestoreCandidate, found: Res
     if (
         (chosen.cluster and wish.cluster)
         or live is None
-        or not is_leader_report_fresh(live, found.now)
+        # The leader does not repeat this rule, so it also applies to a recent report that is known to be out of date.
+        or not is_leader_report_fresh(live, found.now + found.clock_offset)
         or (live.revision <= 1 and not found.silent)
     ):
         return False
