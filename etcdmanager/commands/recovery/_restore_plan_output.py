@@ -9,6 +9,7 @@ from agents.codec.encode import encode_attributes
 from agents.values._counts import choose_form, count_of
 from agents.values.durations import format_age
 from agents.values.timestamps import format_timestamp
+from etcdmanager.commands.recovery._phases.table import describe_steps
 from etcdmanager.daemon.status.formatting import format_count, format_size
 from etcdmanager.daemon.status.upstream import RollbackEvidence
 from etcdmanager.operations.recovery.point_in_time import PointInTimePlan
@@ -26,7 +27,6 @@ from etcdmanager.stored.backups.restoring.disk_space import describe_space_short
 from etcdmanager.stored.backups.restoring.safety_rules import (
     RestoreRefusal,
     describe_newer_data,
-    is_leader_report_fresh,
 )
 from etcdmanager.stored.backups.storage.metadata_only import describe_newer_without_data
 from etcdmanager.stored.backups.verifying.survey import build_restore_warnings
@@ -78,18 +78,21 @@ def format_restore_plan(plan: RestorePlan, gone: Sequence[str]) -> str:
         f"etcd {situation.spec.etcd_version}, with the revision bumped above any that clients have seen and marked "
         "compacted"
     )
-    serves = "; the cluster keeps serving" if situation.live is not None and situation.live.has_quorum else ""
+    serves = "; the cluster keeps serving" if situation.current is not None and situation.current.has_quorum else ""
     steps = [
-        ("verify", f"{plan.listed.text}  {stats}  {verification}"),
+        ("inspect", f"{plan.listed.text}  {stats}  {verification}"),
         ("compare", _compare_with_live_cluster(plan)),
-        ("prepare", f"download, verify, unpack and compare on {members} ({size} each){serves}"),
-        ("fence", "cut off clients from the old etcd"),
-        ("restore", f"swap in the new data on every member, {etcd}"),
-        (
-            "check",
-            "compare HashKV, key count and revision on all members and test one write; on failure, clients are cut off",
+        *describe_steps(
+            prepare=f"download, verify, unpack and compare on {members} ({size} each){serves}",
+            commit=f"swap in the new data on every member, {etcd}",
+            verify=(
+                "compare HashKV, key count and revision on all members and test one write; "
+                "on failure, clients are cut off"
+            ),
+            keep="for Kubernetes, unless the restore is exact: write the latest state of machines, disks and pods",
+            open="serve clients again, for Kubernetes once its controllers have exited",
+            save="back up the replaced data up to its last write, so that the restore can be undone",
         ),
-        ("save", "back up the replaced data up to its last write, so that the restore can be undone"),
     ]
     if plan.is_upstream:
         steps[1:] = UPSTREAM_STEPS
@@ -143,8 +146,7 @@ def format_store_warnings(plan: RestorePlan) -> list[str]:
     lines = _format_clock_warnings(plan)
     if plan.without_data:
         lines.append(describe_newer_without_data(plan.without_data))
-    live = plan.judgement.found.live
-    if plan.own_store and (live is None or not is_leader_report_fresh(live, plan.judgement.found.now)):
+    if plan.own_store and plan.judgement.found.current is None:
         name = plan.listed.text
         target_url = plan.target.store.url
         lines += [
@@ -168,6 +170,7 @@ def build_restore_plan_document(plan: RestorePlan, gone: Collection[str] = ()) -
     live = None
     if situation.live is not None:
         live = encode_attributes(situation.live, "reported_at", "leader", "has_quorum", "revision")
+        live["stale"] = situation.current is None
     return {
         **plan.target.identity_fields,
         "store": plan.target.store.url,
@@ -269,17 +272,11 @@ def _find_space_shortages(plan: RestorePlan) -> list[str]:
 def _describe_data_loss(plan: RestorePlan) -> str:
     """Describe the data that the restore loses, and how to lose less if deltas follow the backup."""
     chosen = plan.judgement.chosen
-    live = plan.judgement.found.live
+    live = plan.judgement.found.current
     now = plan.judgement.found.now
     taken_at = format_timestamp(chosen.taken_at)
     beyond = plan.beyond
-    if (
-        live is not None
-        and live.revision > 1
-        and is_leader_report_fresh(live, now)
-        and not chosen.end.is_from_cluster(live.cluster_id)
-        and beyond is None
-    ):
+    if live is not None and live.revision > 1 and not chosen.end.is_from_cluster(live.cluster_id) and beyond is None:
         return f"ALL current data is replaced by the backup's, dated {taken_at}. Whatever is not in the backup is LOST."
     if beyond is not None and beyond.until is not None:
         count = beyond.last_revision - chosen.end.revision
@@ -292,7 +289,6 @@ def _describe_data_loss(plan: RestorePlan) -> str:
     if (
         live is not None
         and live.revision
-        and is_leader_report_fresh(live, now)
         and not chosen.end.may_lack_data(revision=live.revision, cluster_id=live.cluster_id)
     ):
         return f"Data written after {taken_at} is LOST, but no responding member has reported any such data."
@@ -334,9 +330,9 @@ def _compare_with_live_cluster(plan: RestorePlan) -> str:
     now = plan.judgement.found.now
     if live is None:
         return "no manager has ever reported the cluster's status, so it is unknown whether the cluster has newer data"
-    age = format_age(now - live.reported_at)
+    age = format_age(now + plan.judgement.found.clock_offset - live.reported_at)
     healthy = f"{len(live.healthy)} of {count_of(len(live.members), 'member')}"
-    if not is_leader_report_fresh(live, now):
+    if plan.judgement.found.current is None:
         return f"quorum status unknown (last reported {age} ago by {live.leader}: {healthy} healthy)"
     newer = _describe_newer_data(plan.judgement, live)
     if live.has_quorum:

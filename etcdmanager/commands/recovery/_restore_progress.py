@@ -13,15 +13,13 @@ from enum import Enum
 from agents.cli.progress import StepReporter, draw_progress_bar, print_progress
 from agents.values.transfers import TransferEstimator
 from etcdmanager.commands.common.progress import show_backup_wait, show_message
+from etcdmanager.commands.recovery._phases.table import SAVE, STEPS
 from etcdmanager.daemon.status.formatting import format_progress_bar
 from etcdmanager.operations.target.leader_requests import BackupWaitCallback
-from etcdmanager.stored.control.progress import RESTORE_PHASES, RestoreProgressReport, render_progress
+from etcdmanager.stored.control.progress import RestoreProgressReport, render_progress
 from etcdmanager.stored.control.receipt import RestoreReceipt
 
 _BAR_WIDTH = 24
-#: Description of the last restore step. This step runs after the restore is recorded as finished, while the new cluster
-#: already serves clients.
-_PRE_RESTORE_BACKUP_STEP = "back up the replaced data (pre-restore backup)"
 
 
 class RestoreProgressStyle(Enum):
@@ -104,7 +102,7 @@ class RestoreProgressPrinter:
     def on_pre_restore_backup_finished(self, seconds: float) -> None:
         """Print that backup as the last phase."""
         if self._style is not RestoreProgressStyle.JSON:
-            self._print_finished_phases({"save": seconds})
+            self._print_finished_phases({SAVE: seconds})
 
     def create_backup_wait_callback(self) -> BackupWaitCallback | None:
         """Return a callback that shows that backup's progress, which has no JSON form."""
@@ -114,7 +112,7 @@ class RestoreProgressPrinter:
         for phase, seconds in took.items():
             if phase not in self._printed_phases:
                 self._printed_phases.add(phase)
-                description = RESTORE_PHASES.get(phase, _PRE_RESTORE_BACKUP_STEP)
+                description = STEPS.get(phase, "")
                 self.on_message(f" ✓ {phase:<9} {seconds:5.1f} s   {description}")
 
     def _erase_bar(self) -> None:

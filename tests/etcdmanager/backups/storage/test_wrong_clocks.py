@@ -170,7 +170,7 @@ def test_restore_plan_warns_about_future_dated_backups(
         run_command_line(["restore-backup", "latest", "--plan", "--backup-store", str(shelf.directory)]) == ExitCode.OK
     )
     out = capsys.readouterr().out
-    assert f" 1 verify    {newest}" in out
+    assert f" 1 inspect   {newest}" in out
     assert f"1 other backup (the last is {misdated}) is dated in the future" in out
 
     assert (

@@ -1,0 +1,1 @@
+"""The steps of a restore as operators see them."""
