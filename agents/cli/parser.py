@@ -183,11 +183,13 @@ class Parser(argparse.ArgumentParser):
 
 def _join_time_or_revision(words: Sequence[str]) -> tuple[str, list[str]]:
     """Join the leading arguments that form one time or revision, and return that value and the remaining arguments."""
-    count = next(
-        (count for count in range(len(words), 1, -1) if _UNQUOTED_TIME_OR_REVISION.fullmatch(" ".join(words[:count]))),
-        1,
-    )
-    return " ".join(words[:count]), list(words[count:])
+    from agents.values._printed_times.formats import is_printed_time
+
+    for count in range(len(words), 1, -1):
+        text = " ".join(words[:count])
+        if _UNQUOTED_TIME_OR_REVISION.fullmatch(text) or is_printed_time(text):
+            return text, list(words[count:])
+    return words[0], list(words[1:])
 
 
 def rewrite_help_command(argv: Sequence[str]) -> Sequence[str]:

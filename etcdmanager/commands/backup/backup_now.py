@@ -74,7 +74,7 @@ def run(arguments: argparse.Namespace) -> None:
     until = parse_pin_expiry(keep or "", where="--keep")
     target = resolve_target(arguments, etcd)
     require_cluster(target.store)  # Fail early so that nothing is written to a mistyped store URL.
-    if (point := parse_point_in_time_options(arguments)) is not None:
+    if (point := parse_point_in_time_options(arguments, target)) is not None:
         if arguments.member or arguments.label or arguments.keep is not None or not arguments.wait:
             raise SpecError(
                 (

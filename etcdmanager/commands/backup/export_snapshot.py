@@ -134,8 +134,8 @@ def _is_backup_name(file: str) -> bool:
 
 
 def _prepare_job(arguments: argparse.Namespace, find_target: Callable[[], Target], backup: str) -> ExportJob:
-    request = parse_point_in_time_options(arguments) or PointRequest(at="", nearest=arguments.nearest)
     target = find_target()
+    request = parse_point_in_time_options(arguments, target) or PointRequest(at="", nearest=arguments.nearest)
     backups = target.backups
     directories = tuple[str, ...]()
     source = choose_export_source(target, backup, request, history=arguments.history)

@@ -8,6 +8,7 @@ from datetime import UTC, datetime
 from agents.errors import SpecError
 from agents.values.timestamps import MICROSECOND, format_timestamp
 from etcdmanager.operations.recovery.point_in_time import PointRequest, require_past
+from etcdmanager.operations.target.target import Target
 from etcdmanager.programs.cache import add_download_option
 
 
@@ -45,16 +46,18 @@ def add_point_in_time_options(parser: argparse.ArgumentParser) -> None:
     )
 
 
-def parse_point_in_time_options(arguments: argparse.Namespace) -> PointRequest | None:
+def parse_point_in_time_options(arguments: argparse.Namespace, target: Target | None = None) -> PointRequest | None:
     """Return the point that --at or --before selects, or None if neither is set.
+
+    The store of `target` decides whether a long number is a revision or a Unix time.
 
     Raises:
         SpecError: If the value of --before is invalid.
     """
-    at = arguments.at or ""
+    at = _mark_unix_time(arguments.at or "", target)
     before_revision = 0
     if arguments.before is not None:
-        before = _parse_before(arguments.before)
+        before = _parse_before(_mark_unix_time(arguments.before, target))
         if isinstance(before, int):
             at = str(before - 1)
             before_revision = before
@@ -69,6 +72,14 @@ def parse_point_in_time_options(arguments: argparse.Namespace) -> PointRequest |
         binaries=tuple(arguments.binaries),
         may_download=arguments.download,
     )
+
+
+def _mark_unix_time(text: str, target: Target | None) -> str:
+    if target is None or not text:
+        return text
+    from etcdmanager.stored.deltas._typed_points.unix_times import mark_unix_time
+
+    return mark_unix_time(text, target.backups)
 
 
 def _parse_before(text: str) -> int | datetime:

@@ -16,7 +16,7 @@ from agents.cli.output import API_VERSION
 from agents.cli.tables import _get_terminal_width
 from agents.exit_codes import ExitCode
 from agents.values.timestamps import format_second, format_timestamp
-from etcdmanager.commands.contents._change_output import describe_gap, escape_controls
+from etcdmanager.commands.contents._change_output import describe_gap, escape_controls, format_gap
 from etcdmanager.commands.contents._incident_output import (
     describe_incident,
     format_counts,
@@ -181,7 +181,7 @@ class _TextOutput:
         self._pending = []
 
     def write_gap(self, gap: HistoryGap) -> None:
-        _write_note(f"warning: {gap}")
+        _write_note(format_gap(gap))
 
     def finish(self, fields: Mapping[str, object]) -> None:
         """Do nothing, because the table has no footer."""

@@ -13,7 +13,7 @@ from agents.errors import SpecError
 from agents.exit_codes import ExitCode
 from agents.values.durations import format_age
 from agents.values.sizes import format_size
-from etcdmanager.commands.contents._change_output import describe_gap, escape_controls
+from etcdmanager.commands.contents._change_output import describe_gap, escape_controls, format_gap
 from etcdmanager.commands.contents._options import add_change_arguments, add_range_options, parse_namespace_options
 from etcdmanager.commands.contents.open_backup import parse_backup_reading_options
 from etcdmanager.daemon.status.formatting import format_count
@@ -51,7 +51,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     ranked = {title: _rank(group, arguments.sort, arguments.limit) for title, group in groups.items()}
     remaining = size.time_until_quota(tally.total.growth_bytes, period) if size else None
     lines = [f"{_format_usage_table(title, rows)}\n" for title, rows in ranked.items() if rows]
-    lines += [f"warning: {gap}" for gap in gaps]
+    lines += map(format_gap, gaps)
     lines.append(
         f"Whole cluster: {format_count(tally.total.writes, 'write')}, "
         f"{format_size(tally.total.written_bytes)} written "

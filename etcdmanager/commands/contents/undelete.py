@@ -57,6 +57,7 @@ from etcdmanager.operations.backup_queries.checked_timeline import CheckedTimeli
 from etcdmanager.operations.backup_queries.open_backup import BackupAccess
 from etcdmanager.operations.target.target import Target
 from etcdmanager.operations.target.upstream_refusals import build_unknown_deletion_error
+from etcdmanager.stored.deltas._typed_points.backup_names import get_backup_name
 
 if TYPE_CHECKING:
     from agents.kube.api import KubeApi
@@ -155,7 +156,8 @@ def _run(arguments: argparse.Namespace) -> ExitCode:
     if arguments.output:
         with ExitStack() as cleanup:
             live = connect_for_export(open_api, cleanup)
-            found, exported = plan_export(build_request(wanted, live, now=target.now), open_history(), live)
+            request = build_request(wanted, live, now=target.now, backups=target.backups)
+            found, exported = plan_export(request, open_history(), live)
         return _export(options, target, Proposal(found=found, plan=exported), arguments.output)
     mode = get_confirmation_mode(arguments, target.cluster)
     history = open_history()
@@ -166,7 +168,7 @@ def _run(arguments: argparse.Namespace) -> ExitCode:
 
     with ParallelClient(open_api()) as client:
         undelete = Undelete(
-            build_request(wanted, client, now=target.now),
+            build_request(wanted, client, now=target.now, backups=target.backups),
             history,
             client,
             record_event=record_event,
@@ -187,12 +189,12 @@ def _parse_options(arguments: argparse.Namespace) -> UndeleteOptions:
     """Reject invalid options before the slow search. An empty value must not select everything."""
     now = datetime.now(UTC)
     filters = (arguments.selector, arguments.release, arguments.since)
-    if arguments.at:
+    if arguments.at and not get_backup_name(arguments.at):
         parse_bound(arguments.at, now=now)
     if arguments.selector is not None:
         parse_label_selector(arguments.selector)
     since, until = (
-        None if text is None else parse_bound(text, now=now, option=option)
+        None if text is None or get_backup_name(text) else parse_bound(text, now=now, option=option)
         for option, text in (("--since", arguments.since), ("--until", arguments.until))
     )
     problems = {
@@ -202,7 +204,9 @@ def _parse_options(arguments: argparse.Namespace) -> UndeleteOptions:
         ),
         "--release needs a name and --namespace": arguments.release is not None
         and not (arguments.release and arguments.namespace),
-        "--since needs a time in the past": arguments.since is not None and since is None,
+        "--since needs a time in the past": arguments.since is not None
+        and since is None
+        and not get_backup_name(arguments.since),
         "--since is later than --until": since and type(since) is type(until) and since > until,  # type: ignore[operator]
         "--since cannot be combined with --at": arguments.since and arguments.at,
         "--allow-rerun applies only to objects that are named": arguments.allow_rerun and not arguments.objects,

@@ -77,6 +77,9 @@ def run(arguments: argparse.Namespace) -> ExitCode:
 
 def _parse_request(arguments: argparse.Namespace) -> StateRequest:
     at = None if arguments.at is None else parse_restore_point(arguments.at, now=datetime.now(UTC))
+    if isinstance(at, int) and len(str(at)) == 10:
+        # The output of `date +%s`. This option takes no revision.
+        at = datetime.fromtimestamp(at, UTC)
     if isinstance(at, int):
         raise SpecError(f"invalid --at: expected a time or an age, got the revision {at}", code="usage")
     target = resolve_target(arguments, "main")

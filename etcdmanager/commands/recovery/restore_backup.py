@@ -27,6 +27,7 @@ from etcdmanager.config.spec import ETCD_CLUSTER_NAMES
 from etcdmanager.operations.recovery.restore_checks import RestoreOverrides
 from etcdmanager.stored.backups.storage._corruption import retry_without_corrupt_backups
 from etcdmanager.stored.control.recorder import RESTORE_INSTEAD, require_managed_store
+from etcdmanager.stored.deltas._typed_points.backup_names import get_backup_name
 from etcdmanager.stored.deltas.latest_point import is_latest_alias
 
 
@@ -35,7 +36,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     request = _parse_request(arguments)
     _check_store(request)
     with explaining_deletion(request.target):
-        if request.point is None:
+        if request.point is None or get_backup_name(request.point.at):
             return restore_cluster(request)
         # Only a point in time falls back from a corrupt backup. Otherwise an older backup would mean older data, which
         # the operator must choose.
@@ -110,19 +111,19 @@ def configure(parser: argparse.ArgumentParser) -> None:
 
 
 def _parse_request(arguments: argparse.Namespace) -> RestoreBackupRequest:
-    point = parse_point_in_time_options(arguments)
-    if point is None and set(arguments.words) <= set(ETCD_CLUSTER_NAMES):
+    has_point = bool(arguments.at) or arguments.before is not None
+    if not has_point and set(arguments.words) <= set(ETCD_CLUSTER_NAMES):
         raise SpecError(
             "no backup specified",
             code="usage",
             hint="specify latest, a name from `etcd-manager list-backups`, or a point in time with --at",
         )
-    etcd, backup = parse_etcd_and_backup(arguments, default="" if point is None else "latest")
+    etcd, backup = parse_etcd_and_backup(arguments, default="latest" if has_point else "")
     target = resolve_target(arguments, etcd)
     return RestoreBackupRequest(
         target=target,
         backup=backup,
-        point=point,
+        point=parse_point_in_time_options(arguments, target),
         overrides=RestoreOverrides(
             discard_newer=arguments.discard_newer,
             again=arguments.again,

@@ -65,6 +65,13 @@ def find_point_by_time(backups: BackupStore, at: datetime, report: WriterReport 
     return replace(point, gap=HistoryGap(kind=GapKind.MISSING, reason=reason, start=start, end=at))
 
 
+def find_point_of_backup(backups: BackupStore, name: str) -> TimelinePoint:
+    """Return the state that a full backup holds, or raise NotFoundError if the backup does not exist."""
+    full = backups.resolve(name)
+    revision = read_position(backups, full).revision
+    return TimelinePoint(revision=revision, time=full.taken_at, chain=None, backup=full.text, is_named=True)
+
+
 def find_latest_state(backups: BackupStore, *, now: datetime) -> TimelinePoint:
     """Return the newest recorded state, with a gap if newer deltas exist but cannot be applied to it."""
     # List first, so that a delta that is written during the search is not mistaken for an unusable one.

@@ -37,5 +37,7 @@ class HistoryExtent:
 
     def pin(self, point: TimelinePoint) -> str:
         """Return the value of a time option that means `point`: its revision, or its time if that is ambiguous."""
+        if point.is_named:
+            return point.backup
         is_exact = point.chain is not None and self.find_chain(point.revision) == point.chain
         return str(point.revision) if is_exact else format_timestamp(point.time)

@@ -70,6 +70,8 @@ class HistoryGap:
     last_revision: int = 0
     #: True for the time before recording began. A range such as the last hour includes it in every new store.
     precedes_recording: bool = False
+    #: True if a new etcd cluster replaced the recorded one in this period, as it does in a restore.
+    is_restore: bool = False
 
     @property
     def is_fault(self) -> bool:
@@ -99,6 +101,7 @@ def _convert_gap(gap: Gap) -> HistoryGap:
         first_revision=gap.first_revision,
         last_revision=gap.last_revision,
         precedes_recording=gap.precedes_recording,
+        is_restore=gap.is_restore,
     )
 
 
@@ -116,6 +119,8 @@ class TimelinePoint:
     backup: str = ""
     #: Set if changes up to the requested time may be missing or misdated. Commands must report it.
     gap: HistoryGap | None = None
+    #: True if the operator chose `backup` by its name.
+    is_named: bool = False
 
 
 class KeyState(Protocol):

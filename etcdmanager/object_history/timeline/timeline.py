@@ -19,6 +19,7 @@ from etcdmanager.object_history.timeline._points import (
     find_latest_state,
     find_point_by_revision,
     find_point_by_time,
+    find_point_of_backup,
 )
 from etcdmanager.object_history.timeline._state import OverlaidKeyspace, open_full_backup
 from etcdmanager.object_history.timeline.extent import HistoryExtent
@@ -34,6 +35,8 @@ from etcdmanager.object_history.timeline.model import (
 from etcdmanager.stored.backups.storage._corruption import retry_without_corrupt_backups
 from etcdmanager.stored.backups.storage.store import BackupStore
 from etcdmanager.stored.deltas._periods import WriterReport
+from etcdmanager.stored.deltas._typed_points.backup_names import get_backup_name
+from etcdmanager.stored.deltas._typed_points.unix_times import mark_unix_time
 from etcdmanager.stored.deltas.chain import DeltaChainId
 from etcdmanager.stored.deltas.point_in_time import RestorePointFinder, parse_restore_point
 from etcdmanager.stored.deltas.segment import Change, KeyFilter
@@ -64,7 +67,7 @@ class Timeline:
         self._report: WriterReport | None = None
 
     def resolve(self, text: str, *, now: datetime) -> TimelinePoint:
-        """Return the state that a value of --at refers to. `parse_bound` lists the formats.
+        """Return the state that a value of --at refers to. It is a backup's name, or as for `parse_bound`.
 
         If the history has a gap at the requested time, the result is the last state before the gap, and its `gap`
         field is set.
@@ -73,7 +76,9 @@ class Timeline:
             SpecError: If the text is invalid or the time is in the future.
             NotFoundError: If the store has no data for that time or revision.
         """
-        bound = parse_bound(text, now=now)
+        if name := get_backup_name(text):
+            return find_point_of_backup(self._backups, name)
+        bound = parse_bound(mark_unix_time(text, self._backups), now=now)
         if bound is None:
             return find_latest_state(self._backups, now=now)
         if isinstance(bound, int):

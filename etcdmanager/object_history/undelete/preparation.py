@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 from agents.errors import AgentError
 from agents.values.durations import parse_human_duration
 from etcdmanager.object_history.objects.names import join_object_arguments, resolve_selector
-from etcdmanager.object_history.timeline.timeline import parse_bound
+from etcdmanager.object_history.timeline._limits.resolve import resolve_limit
 from etcdmanager.object_history.undelete._live import read_revision
 from etcdmanager.object_history.undelete.client import ParallelClient
 from etcdmanager.object_history.undelete.model import Document
@@ -21,6 +21,7 @@ from etcdmanager.object_history.undelete.scope import Scope
 
 if TYPE_CHECKING:
     from agents.kube.api import KubeApi
+    from etcdmanager.stored.backups.storage.store import BackupStore
 
 log = logging.getLogger(__name__)
 
@@ -43,8 +44,17 @@ class UndeleteOptions:
     until: str = ""
 
 
-def build_request(options: UndeleteOptions, client: ParallelClient | None, *, now: Callable[[], datetime]) -> Request:
-    """Return the request. `client` is None if the live cluster is unreachable."""
+def build_request(
+    options: UndeleteOptions,
+    client: ParallelClient | None,
+    *,
+    now: Callable[[], datetime],
+    backups: BackupStore | None = None,
+) -> Request:
+    """Return the request. `client` is None if the live cluster is unreachable.
+
+    Without `backups`, a limit cannot be a backup's name.
+    """
 
     def list_definitions() -> Iterable[Document]:
         path = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions"
@@ -63,8 +73,8 @@ def build_request(options: UndeleteOptions, client: ParallelClient | None, *, no
         ),
         excluded=[resolve_selector(text, namespace="", custom_resources=list_definitions) for text in excluded],
         at=options.at,
-        since=parse_bound(options.since, now=now(), option="--since") if options.since else None,
-        until=parse_bound(options.until, now=now(), option="--until") if options.until else None,
+        since=resolve_limit(options.since, backups, now=now(), option="--since") if options.since else None,
+        until=resolve_limit(options.until, backups, now=now(), option="--until") if options.until else None,
         may_replace=options.may_replace,
         may_rerun=options.may_rerun,
         will_finish_deletion=options.will_finish_deletion,

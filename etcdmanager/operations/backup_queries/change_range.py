@@ -10,6 +10,7 @@ from pathlib import Path
 
 from agents.errors import NotFoundError, SpecError, VerificationError
 from agents.values.timestamps import format_second
+from etcdmanager.object_history.timeline._limits.resolve import resolve_limit
 from etcdmanager.object_history.timeline.timeline import (
     Bound,
     GapKind,
@@ -17,7 +18,6 @@ from etcdmanager.object_history.timeline.timeline import (
     KeyState,
     TimedChange,
     Timeline,
-    parse_bound,
 )
 from etcdmanager.operations.backup_queries.checked_timeline import CheckedTimeline
 from etcdmanager.operations.backup_queries.open_backup import BackupAccess
@@ -63,10 +63,10 @@ def resolve_range(
     """
     target = access.find_target()
     now = datetime.now(UTC)
-    until = parse_bound(until_text, now=now, option="--until") if until_text else None
+    until = resolve_limit(until_text, target.backups, now=now, option="--until") if until_text else None
     since: Bound = None
     if since_text:
-        since = parse_bound(since_text, now=now, option="--since")
+        since = resolve_limit(since_text, target.backups, now=now, option="--since")
         since = now if since is None else since
     elif not whole_history and not isinstance(until, int):
         since = (until or now) - _DEFAULT_PERIOD

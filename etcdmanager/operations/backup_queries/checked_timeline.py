@@ -8,7 +8,7 @@ from datetime import UTC, datetime
 from etcdmanager.daemon.status.read import STALE_AFTER, ClusterReport
 from etcdmanager.daemon.status.store_damage import get_reported_end, read_report_if_any
 from etcdmanager.object_history.timeline.model import GapKind, HistoryGap, TimelinePoint, _convert_gap
-from etcdmanager.object_history.timeline.timeline import Timeline, parse_bound
+from etcdmanager.object_history.timeline.timeline import LATEST_WORDS, Timeline
 from etcdmanager.stored.backups.storage.store import BackupStore
 from etcdmanager.stored.deltas._periods import WriterReport, describe_deleted_end
 from etcdmanager.stored.deltas.store import DeltaStore
@@ -29,7 +29,7 @@ class CheckedTimeline(Timeline):
     def resolve(self, text: str, *, now: datetime) -> TimelinePoint:
         """Like `Timeline.resolve`. The gap names its first revision if recorded changes are known to be left out."""
         point = super().resolve(text, now=now)
-        is_latest = parse_bound(text, now=now) is None
+        is_latest = text.strip().casefold() in LATEST_WORDS
         if self._recorded and point.revision:
             chain, last = self._recorded
             gap = point.gap

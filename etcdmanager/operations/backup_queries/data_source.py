@@ -16,6 +16,7 @@ from etcdmanager.operations.backup_queries.open_backup import BackupAccess, is_f
 from etcdmanager.operations.target.target import Target
 from etcdmanager.stored.backups.storage._corruption import retry_without_corrupt_backups
 from etcdmanager.stored.backups.storage.selection import LATEST_ALIASES
+from etcdmanager.stored.deltas._typed_points.backup_names import get_backup_name
 
 if TYPE_CHECKING:
     from etcdmanager.object_history.timeline.timeline import KeyState
@@ -55,7 +56,7 @@ def choose_source(backups: Sequence[str], *, at: str | None, revision: int) -> D
         raise SpecError("cannot combine --at and --rev", code="usage", hint="--at also accepts a revision")
     if backup is None or backup in LATEST_ALIASES:
         return RecordedPoint(at)
-    if isinstance(point := parse_bound(at, now=datetime.now(UTC)), int) and point:
+    if not get_backup_name(at) and isinstance(point := parse_bound(at, now=datetime.now(UTC)), int) and point:
         return FullBackup(name=backup, revision=point)
     raise SpecError(
         f"cannot combine --at with the backup {backup}, unless its value is a revision",

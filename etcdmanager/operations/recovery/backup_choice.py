@@ -10,6 +10,7 @@ from agents.errors import AccessError, NotFoundError, SpecError
 from etcdmanager.operations.target.target import Target
 from etcdmanager.stored.backups.storage.store import BackupStore, ListedBackup
 from etcdmanager.stored.control.backup_name import IMPORTED_SUFFIX
+from etcdmanager.stored.deltas._typed_points.backup_names import get_backup_name
 from etcdmanager.stored.deltas.latest_point import find_latest_point, is_latest_alias
 
 #: A keyword that can be given in place of a backup name. Together with --at, it selects the newest full backup at or
@@ -19,6 +20,8 @@ AUTO = "auto"
 
 def choose_backup(target: Target, name: str, at: str, *, on_warning: Callable[[str], None]) -> str | None:
     """Return the backup that a name and the value of --at select, or None if it must first be built from deltas."""
+    if name in {AUTO, "latest"} and (named := get_backup_name(at)):
+        return named
     if name == AUTO:
         return "latest" if is_latest_alias(at) else find_backup_before(target.backups, at)
     if at and name != "latest":

@@ -60,6 +60,8 @@ class Gap:
     error: AccessError | VerificationError | None = None
     #: True for the time before recording began.
     precedes_recording: bool = False
+    #: True if the next chain belongs to a new etcd cluster, as it does after a restore.
+    is_restore: bool = False
 
     @property
     def reason(self) -> str:
@@ -388,7 +390,11 @@ class _Walk:
         report = evidence.report
         if self._next_chain is not None:
             cause = "the cluster was restored or changes were not recorded in time"
-            return Gap(cause=Cause.NEW_CHAIN, text=f"delta chain {self._next_chain} started, because {cause}")
+            return Gap(
+                cause=Cause.NEW_CHAIN,
+                text=f"delta chain {self._next_chain} started, because {cause}",
+                is_restore=self._next_chain.cluster_id != evidence.chain.cluster_id,
+            )
         stored = max(self._revision, evidence.revisions.last)
         if report.chain is not None and (report.chain, report.revision) > (evidence.chain, stored):
             return describe_deleted_end(stored, report.revision)

@@ -8,10 +8,10 @@ from dataclasses import dataclass, replace
 from datetime import MAXYEAR, MINYEAR, UTC, datetime, timedelta
 
 from agents.errors import AccessError, AgentError, NotFoundError, SpecError, VerificationError
+from agents.values._printed_times.formats import parse_printed_time
 from agents.values.timestamps import format_timestamp, parse_timestamp
 from etcdmanager.stored.backups.storage.reader import CLOCK_SKEW_TOLERANCE
 from etcdmanager.stored.backups.storage.store import BackupStore, ListedBackup
-from etcdmanager.stored.control.backup_name import BackupName
 from etcdmanager.stored.control.restore_command import BackupPosition
 from etcdmanager.stored.deltas import chain
 from etcdmanager.stored.deltas._chain_reader import ChainPosition, ChainReader, UnreadableDelta
@@ -28,6 +28,7 @@ from etcdmanager.stored.deltas._periods import (
 )
 from etcdmanager.stored.deltas._read_periods import StoredChain, read_periods
 from etcdmanager.stored.deltas._time_search import TimeSearch, is_written_after
+from etcdmanager.stored.deltas._typed_points.backup_names import reject_backup_name
 from etcdmanager.stored.deltas.base_backups import _CorruptBase, check_base_readable, iter_base_backups
 from etcdmanager.stored.deltas.chain import (
     BaseBackup,
@@ -441,7 +442,7 @@ def _format_nearest_hint(seen: datetime, revision: int) -> str:
 def parse_restore_point(text: str, *, now: datetime, option: str = "--at", assume_utc: bool = False) -> int | datetime:
     """Parse a revision (18202994), a timestamp (2026-08-22T02:47:30Z) or an age (15m, 15m ago).
 
-    A backup's name (2026-08-22T02:47:30Z-000009) stands for the time in it.
+    The times that date, systemd and Go print are timestamps too. A backup's name is not: see `_typed_points`.
 
     With `assume_utc`, a time without a zone is in UTC, and a time of day (02:50) is its most recent occurrence.
     Restores do not assume that, because a wrong guess would discard hours of data. `option` is used in messages.
@@ -469,10 +470,9 @@ def parse_restore_point(text: str, *, now: datetime, option: str = "--at", assum
             f"{option} {plain} has no date: use a full UTC timestamp, such as {option} {format_timestamp(last)}",
             code="usage",
         )
-    if (name := BackupName.parse(plain.removesuffix("/"))) is not None:
-        return name.taken_at
-    if _DATE.match(plain):
-        return _parse_date_time(plain, option, assume_utc=assume_utc)
+    reject_backup_name(plain, option=option)
+    if (timestamp := _parse_any_timestamp(plain.removesuffix("/"), option, assume_utc=assume_utc)) is not None:
+        return timestamp
     try:
         return now.astimezone(UTC) - parse_human_duration(_AGO.sub("", plain))
     except (SpecError, OverflowError) as error:
@@ -481,8 +481,22 @@ def parse_restore_point(text: str, *, now: datetime, option: str = "--at", assum
         raise SpecError(f"invalid {option} value: expected {expected}, found {text[:60]!r}", code="usage") from error
 
 
+def _parse_any_timestamp(text: str, option: str, *, assume_utc: bool) -> datetime | None:
+    """Return None if the text does not look like a timestamp. Raise SpecError if it is an invalid one."""
+    is_iso = _DATE.match(text) is not None
+    try:
+        printed = parse_printed_time(text)
+    except ValueError as error:
+        # An ISO time without a zone may be in UTC, and otherwise gets a more helpful error below.
+        if not is_iso or text[-1].isalpha():
+            hint = "use a UTC timestamp or an offset, such as 2026-08-22T02:47:30Z or 2026-08-22T04:47:30+02:00"
+            raise SpecError(f"invalid {option} value {text[:80]!r}: {error}", code="usage", hint=hint) from error
+        printed = None
+    return printed or (_parse_date_time(text, option, assume_utc=assume_utc) if is_iso else None)
+
+
 def _parse_date_time(text: str, option: str, *, assume_utc: bool) -> datetime:
-    """Parse a date and time, including the formats of `date` and Go logs. Raise SpecError if the zone is unknown."""
+    """Parse an ISO 8601 date and time, of which parts may be missing. Raise SpecError if the zone is unknown."""
     try:
         return parse_timestamp(text, where=option)
     except SpecError as error:

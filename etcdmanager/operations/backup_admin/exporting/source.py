@@ -19,6 +19,7 @@ from etcdmanager.operations.recovery.point_in_time import PointRequest, find_req
 from etcdmanager.operations.target.target import Target
 from etcdmanager.stored.backups.storage.selection import LATEST_ALIASES
 from etcdmanager.stored.backups.storage.store import BackupStore
+from etcdmanager.stored.deltas._typed_points.backup_names import get_backup_name
 from etcdmanager.stored.deltas.base_backups import find_newest_base, iter_base_backups
 from etcdmanager.stored.deltas.chain import DeltaChainId, RestorePath, RevisionSpan
 from etcdmanager.stored.deltas.latest_point import find_latest_point, is_latest_alias
@@ -52,6 +53,9 @@ def choose_export_source(target: Target, backup: str, request: PointRequest, *, 
         NotFoundError: If the store does not have exactly that point, unless `request.nearest` is true.
         RefusedError: If the revision occurs in several histories.
     """
+    if get_backup_name(request.at):
+        backup = choose_backup(target, backup or AUTO, request.at, on_warning=lambda _: None) or backup
+        request = replace(request, at="")
     backups = target.backups
     now = datetime.now(UTC)
     chains = DeltaStore(backups.store, backups.keys).list()

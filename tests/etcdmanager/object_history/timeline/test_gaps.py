@@ -15,7 +15,9 @@ from agents.errors import NotFoundError, SpecError
 from agents.stores.local import LocalStore
 from agents.stores.memory import MemoryStore
 from agents.stores.protocol import Store
+from etcdmanager.commands.contents._change_output import format_gap
 from etcdmanager.object_history.timeline._change_kind import ChangeClassifier
+from etcdmanager.object_history.timeline._limits.resolve import resolve_limit
 from etcdmanager.object_history.timeline.timeline import Bound, GapKind, HistoryGap, Timeline, parse_bound
 from etcdmanager.stored.backups.storage.store import BackupStore
 from etcdmanager.stored.deltas._chain_reader import ChainReader
@@ -54,7 +56,7 @@ class History:
         revisions = range(first, last + 1)
         offset = 100 if chain == RESTORED else 0
         segment = DeltaSegment(
-            cluster_id=1,
+            cluster_id=chain.cluster_id,
             first=first,
             last=last,
             changes=tuple(Change(revision=r, key=b"k", value=b"v", version=r) for r in revisions),
@@ -249,3 +251,47 @@ def test_changes_end_with_a_gap_if_upstream_took_backups_after_a_rollback() -> N
 
     assert history.read() == [1, 2, 3, GapKind.MISSING]
     assert history.read(since=minute(20)) == [GapKind.MISSING]
+
+
+@pytest.mark.parametrize(
+    ("cluster_id", "restart", "line"),
+    [
+        (2, 6, "note: restore; no history for 1m before 2026-11-20T00:06:00Z"),
+        (2, 50, "warning: restore; no history for 45m before 2026-11-20T00:50:00Z"),
+        (1, 6, "warning: the history is incomplete from 2026-11-20T00:05:00Z to 2026-11-20T00:06:00Z: delta chain"),
+    ],
+)
+def test_restore_gets_a_short_line_that_does_not_hide_a_long_gap(cluster_id: int, restart: int, line: str) -> None:
+    history = History(MemoryStore(), (1, 5))
+    history.add(restart, restart + 1, chain=DeltaChainId(cluster_id=cluster_id, started_at=minute(restart)))
+
+    items = history.timeline.changes(since=minute(2), until=None, select=lambda _: True)
+
+    assert [format_gap(item)[: len(line)] for item in items if isinstance(item, HistoryGap)] == [line]
+
+
+def test_backup_is_no_limit_if_its_revision_occurs_again_in_a_later_chain() -> None:
+    history = History(MemoryStore(), (1, 9))
+    name = history.add_full_backup(minute(6), 6)
+    assert resolve_limit(name, history.backups, now=minute(180), option="--until") == 6
+
+    history.add(5, 8, chain=RESTORED)
+    with pytest.raises(SpecError, match="occurs again"):
+        resolve_limit(name, history.backups, now=minute(180), option="--until")
+
+
+def test_suggested_command_keeps_the_name_of_a_backup() -> None:
+    history = History(MemoryStore(), (1, 9))
+    name = history.add_full_backup(minute(6), 7)
+
+    assert history.timeline.read_extent().pin(history.timeline.resolve(name, now=minute(180))) == name
+
+
+def test_number_near_the_recorded_revisions_is_not_a_unix_time() -> None:
+    history = History(MemoryStore())
+    history.add_full_backup(minute(6), 1_700_000_000)
+
+    assert resolve_limit("1700000500", history.backups, now=minute(180), option="--since") == 1_700_000_500
+    assert resolve_limit("1600000000", history.backups, now=minute(180), option="--since") == datetime.fromtimestamp(
+        1_600_000_000, UTC
+    )

@@ -1,0 +1,1 @@
+"""Parse the times that operators paste from date, systemd and Go programs."""

@@ -1,0 +1,1 @@
+"""The limits of a range of the history, as --since and --until give them."""

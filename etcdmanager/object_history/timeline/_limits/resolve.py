@@ -1,0 +1,39 @@
+"""Turn the value of --since or --until into a limit, looking up a backup's name in the store."""
+
+from __future__ import annotations
+
+from datetime import datetime
+from typing import Literal
+
+from etcdmanager.object_history.timeline.timeline import Bound, Timeline, parse_bound
+from etcdmanager.stored.backups.storage._lost_changes import read_position
+from etcdmanager.stored.backups.storage.store import BackupStore
+from etcdmanager.stored.deltas._typed_points.backup_names import describe_unusable_name, get_backup_name
+from etcdmanager.stored.deltas._typed_points.unix_times import mark_unix_time
+from etcdmanager.stored.deltas.base_backups import iter_base_backups
+from etcdmanager.stored.deltas.chain import select_chain_backups
+from etcdmanager.stored.deltas.store import DeltaStore
+
+
+def resolve_limit(
+    text: str, backups: BackupStore | None, *, now: datetime, option: Literal["--since", "--until"]
+) -> Bound:
+    """Like `parse_bound`. A range since a backup has the changes that it lacks, and one until a backup has the others.
+
+    Raises:
+        SpecError: If the text is invalid, or no revision of the recorded history stands for the backup.
+        NotFoundError: If the backup does not exist.
+    """
+    if backups is None:
+        return parse_bound(text, now=now, option=option)
+    if not (name := get_backup_name(text)):
+        return parse_bound(mark_unix_time(text, backups), now=now, option=option)
+    backup = backups.resolve(name)
+    limit = read_position(backups, backup).revision + (1 if option == "--since" else 0)
+    chain = Timeline(backups).read_extent().find_chain(limit)
+    chains = DeltaStore(backups.store, backups.keys).list()
+    bases = select_chain_backups(iter_base_backups(backups), chain, chains) if chain else ()
+    if not any(base.name == backup.text for base in bases):
+        cause = "its revision is unknown, is not in the recorded history, or occurs again later"
+        raise describe_unusable_name(backup.text, backup.taken_at, option=option, cause=cause)
+    return limit
