@@ -44,6 +44,11 @@ LEASES = 3
 _BATCH = 100
 #: Exit code of nodeup and etcd-manager after Ctrl-C (docs/reference/contracts.md).
 _INTERRUPTED = 130
+_NEXT_STEPS = """\
+Next, try it where kops and kubectl work (README.md shows how to install):
+  nodeup preflight              check whether your cluster can switch; changes nothing
+  etcd-manager list-backups     see the backups that your cluster already has
+  etcd-manager undelete --help  bring back a deleted object from one of them"""
 
 
 def main() -> int:
@@ -63,14 +68,14 @@ def main() -> int:
         print("interrupted; cleaned up", file=sys.stderr)
         return 130
     except (DemoCheckError, AgentError) as error:
-        print(f"\n{report.format_summary()}\n\nDemo failed: {error}")
+        print(f"\nDemo failed: {error}")
         return 1
     finally:
         if options.keep:
             print(f"kept the demo's files in {directory}")
         else:
             shutil.rmtree(directory, ignore_errors=True)
-    print(f"\n{report.format_summary()}\n\nAll checks passed.")
+    print(f"\nAll checks passed. {_NEXT_STEPS}")
     return 0
 
 

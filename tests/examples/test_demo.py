@@ -27,10 +27,8 @@ def test_demo_passes_and_prints_what_the_readme_shows() -> None:
     assert demo.returncode == 0, output
 
     if os.environ.get("GOLDEN") == "write":
-        # Each step is announced before it runs, and repeated in the summary table. The recording shows it once.
-        summary = next(number for number, (_, line) in enumerate(lines) if line.startswith("RESULT"))
-        results = [(at, line) for at, line in lines[:summary] if line and not line.endswith(" …")]
-        RECORDING.write_text(draw_recording([*results, (lines[summary][0], "…"), lines[-1]]))
+        # Each step is announced before it runs. The recording shows it once.
+        RECORDING.write_text(draw_recording([(at, line) for at, line in lines if line and not line.endswith(" …")]))
     assert find_stale_lines(read_recording(RECORDING.read_text()), output) == []
 
 
