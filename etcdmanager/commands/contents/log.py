@@ -23,7 +23,7 @@ from etcdmanager.commands.contents._internal.options import (
     parse_api_server_options,
     parse_namespace_options,
 )
-from etcdmanager.commands.contents._output.changes import describe_gap, escape_controls
+from etcdmanager.commands.contents._output.changes import describe_gap, escape_controls, format_gap
 from etcdmanager.commands.contents._output.incidents import (
     describe_incident,
     format_counts,
@@ -181,7 +181,7 @@ class _TextOutput:
         self._pending = []
 
     def write_gap(self, gap: HistoryGap) -> None:
-        _write_note(f"warning: {gap}")
+        _write_note(format_gap(gap))
 
     def finish(self, fields: Mapping[str, object]) -> None:
         """Do nothing, because the table has no footer."""

@@ -18,7 +18,7 @@ from etcdmanager.commands.contents._internal.options import (
     add_range_options,
     parse_namespace_options,
 )
-from etcdmanager.commands.contents._output.changes import describe_gap, escape_controls
+from etcdmanager.commands.contents._output.changes import describe_gap, escape_controls, format_gap
 from etcdmanager.commands.contents.open_backup import parse_backup_reading_options
 from etcdmanager.daemon.status.formatting import format_count
 from etcdmanager.object_history.objects.usage import DatabaseSize, Usage
@@ -55,7 +55,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     ranked = {title: _rank(group, arguments.sort, arguments.limit) for title, group in groups.items()}
     remaining = size.time_until_quota(tally.total.growth_bytes, period) if size else None
     lines = [f"{_format_usage_table(title, rows)}\n" for title, rows in ranked.items() if rows]
-    lines += [f"warning: {gap}" for gap in gaps]
+    lines += map(format_gap, gaps)
     lines.append(
         f"Whole cluster: {format_count(tally.total.writes, 'write')}, "
         f"{format_size(tally.total.written_bytes)} written "

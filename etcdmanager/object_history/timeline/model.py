@@ -69,6 +69,8 @@ class HistoryGap:
     last_revision: int = 0
     #: True for the time before recording began. A range such as the last hour includes it in every new store.
     precedes_recording: bool = False
+    #: True if a new etcd cluster replaced the recorded one in this period, as it does in a restore.
+    is_restore: bool = False
 
     @property
     def is_fault(self) -> bool:
@@ -103,6 +105,8 @@ class TimelinePoint:
     backup: str = ""
     #: Set if changes up to the requested time may be missing or misdated. Commands must report it.
     gap: HistoryGap | None = None
+    #: True if the operator chose `backup` by its name.
+    is_named: bool = False
 
 
 class KeyState(Protocol):

@@ -15,4 +15,5 @@ def convert_gap(gap: Gap) -> HistoryGap:
         first_revision=gap.first_revision,
         last_revision=gap.last_revision,
         precedes_recording=gap.precedes_recording,
+        is_restore=gap.is_restore,
     )
