@@ -17,6 +17,7 @@ from agents.cli._internal.conventions import (
     normalize_options,
     require_dry_run_support,
 )
+from agents.cli._internal.version import read_version
 from agents.errors import SpecError
 
 if TYPE_CHECKING:
@@ -236,11 +237,5 @@ class _VersionAction(argparse.Action):
     """
 
     def __call__(self, parser: argparse.ArgumentParser, *_: object) -> None:
-        sys.stdout.write(f"{self.const} {_read_version()}\n")
+        sys.stdout.write(f"{self.const} {read_version()}\n")
         parser.exit()
-
-
-def _read_version() -> str:
-    from agents.project_version import get_project_version
-
-    return get_project_version() or "unknown"

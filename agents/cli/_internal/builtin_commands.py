@@ -10,9 +10,10 @@ import os
 import sys
 from collections.abc import Callable, Collection
 
+from agents.cli._internal.version import read_version
 from agents.cli.options import add_common_options, get_common_options
 from agents.cli.output import print_result
-from agents.cli.parser import Parser, _read_version
+from agents.cli.parser import Parser
 
 #: Builds a program's parser with the arguments of the given subcommand, or of no subcommand for "".
 ParserFactory = Callable[[str], argparse.ArgumentParser]
@@ -97,7 +98,7 @@ def _print_help(build: ParserFactory, command: str, *, lists_all: bool) -> None:
 def _print_version(arguments: argparse.Namespace, parser: argparse.ArgumentParser) -> None:
     """Print the same line as the program's --version."""
     prefix = parser._option_string_actions["--version"].const  # noqa: SLF001
-    version = _read_version()
+    version = read_version()
     content = {"program": parser.prog, "version": version}
     print_result(get_common_options(arguments), "Version", content, f"{prefix} {version}")
 

@@ -26,7 +26,7 @@ from etcdmanager.daemon.status.formatting import format_count, format_size
 from etcdmanager.daemon.status.read import ReportedProblem, require_cluster
 from etcdmanager.daemon.status.store_damage import find_store_damage, read_report_if_any
 from etcdmanager.daemon.status.versions import read_cluster_versions
-from etcdmanager.operations.backup_queries.checked_timeline import _read_writer_report
+from etcdmanager.operations.backup_queries._internal.writer_report import read_writer_report
 from etcdmanager.operations.backup_queries.restorable_windows import exclude_refused_bases
 from etcdmanager.operations.target.target import Target
 from etcdmanager.stored.backups.storage.deleted import (
@@ -38,7 +38,8 @@ from etcdmanager.stored.backups.storage.details import BackupDetails, read_backu
 from etcdmanager.stored.backups.storage.store import BackupStore, ListedBackup
 from etcdmanager.stored.control.recorder import is_recorder_store
 from etcdmanager.stored.deltas._periods.read import StoredChain, read_periods
-from etcdmanager.stored.deltas.point_in_time import RestorableWindow, _list_windows
+from etcdmanager.stored.deltas._periods.windows import describe_windows
+from etcdmanager.stored.deltas.point_in_time import RestorableWindow
 
 _COLUMNS = ("ID", "NAME", "AGE", "SIZE", "ETCD", "REVISION", "KEYS", "MEMBERS", "STATE", "WHY")
 _WIDE_COLUMNS = ("LEASES", "DB", "TOOK", "LABEL", "SHA256")
@@ -124,8 +125,8 @@ def _read_listing(
     versions = read_cluster_versions(target.store, target.etcd)
     rows = read_backup_details(backups, selected, versions)
     report = read_report_if_any(backups)
-    chains = read_periods(backups, _read_writer_report(report))
-    windows = _list_windows(chains)
+    chains = read_periods(backups, read_writer_report(report))
+    windows = tuple(RestorableWindow(**fields) for fields in describe_windows(chains))
     earlier = tuple(backup for backup in listed if windows and backup not in selected)
     earlier_rows = read_backup_details(backups, earlier, versions)
     return _Listing(

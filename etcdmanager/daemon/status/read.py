@@ -33,8 +33,6 @@ STALE_AFTER = timedelta(seconds=150)
 _LOCK_EXPIRY_GRACE = timedelta(seconds=30)
 #: The author name (`told_by`) of a report that was built by querying the etcd members directly.
 QUERIED_DIRECTLY = "asked"
-#: The code of the problem with which a leader reports that its view of the members is outdated.
-_MEMBERS_NOT_OBSERVED = "members-not-observed"
 _EMPTY_CLUSTER_STATUS = ClusterStatus()
 _NO_DELTAS = DeltasStatus()
 

@@ -11,10 +11,10 @@ from datetime import datetime, timedelta
 from agents.service.status import WaitingEntry
 from etcdmanager.daemon.election.controller import LockAccessStatus
 from etcdmanager.daemon.leader.actions import Notice, Wait
+from etcdmanager.daemon.status._internal.codes import MEMBERS_NOT_OBSERVED
 from etcdmanager.daemon.status._internal.slow_disk import slow_disk_wait_reasons
 from etcdmanager.daemon.status.advice import hint_for_error
 from etcdmanager.daemon.status.observed_state import ObservedState
-from etcdmanager.daemon.status.read import _MEMBERS_NOT_OBSERVED
 from etcdmanager.peering._health.verdict import STALL_CODE, STALL_DESCRIPTION, STALL_HINT, is_stalled
 from etcdmanager.stored.deltas.collect import DeltaCollectorStatus
 from etcdmanager.stored.replication.secondary_store import SecondaryStoreStatus
@@ -106,7 +106,7 @@ def _observation_wait_reasons(picture: ObservedState) -> tuple[WaitingEntry, ...
     view = picture.cluster
     if view is None or view.queue or picture.now - view.now < _VIEW_OUTDATED_AFTER:
         return ()
-    reason = f"{_MEMBERS_NOT_OBSERVED}: the leader last observed the members at {view.now:%H:%M:%S}Z"
+    reason = f"{MEMBERS_NOT_OBSERVED}: the leader last observed the members at {view.now:%H:%M:%S}Z"
     hint = "to query the members directly, run this on a control-plane node: etcd-manager watch"
     return (WaitingEntry(reason=reason, since=view.now, hint=hint),)
 

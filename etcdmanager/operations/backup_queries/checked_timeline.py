@@ -3,15 +3,15 @@
 from __future__ import annotations
 
 from dataclasses import replace
-from datetime import UTC, datetime
+from datetime import datetime
 
-from etcdmanager.daemon.status.read import STALE_AFTER, ClusterReport
-from etcdmanager.daemon.status.store_damage import get_reported_end, read_report_if_any
+from etcdmanager.daemon.status.store_damage import read_report_if_any
 from etcdmanager.object_history.timeline._internal.gaps import convert_gap
 from etcdmanager.object_history.timeline.model import GapKind, HistoryGap, TimelinePoint
 from etcdmanager.object_history.timeline.timeline import LATEST_WORDS, Timeline
+from etcdmanager.operations.backup_queries._internal.writer_report import read_writer_report
 from etcdmanager.stored.backups.storage.store import BackupStore
-from etcdmanager.stored.deltas._periods.find import WriterReport, describe_deleted_end
+from etcdmanager.stored.deltas._periods.find import describe_deleted_end
 from etcdmanager.stored.deltas.store import DeltaStore
 
 
@@ -21,7 +21,7 @@ class CheckedTimeline(Timeline):
     def __init__(self, backups: BackupStore) -> None:
         super().__init__(backups)
         # Read the report first, so that every delta that it counts is in the later listings.
-        self._report = _read_writer_report(read_report_if_any(backups))
+        self._report = read_writer_report(read_report_if_any(backups))
         chains = DeltaStore(backups.store).list()
         self._stored = max(((chain, span.last) for chain, spans in chains.items() for span in spans), default=None)
         reported = (self._report.chain, self._report.revision) if self._report.chain else None
@@ -47,12 +47,3 @@ class CheckedTimeline(Timeline):
 def omits_known_changes(gap: HistoryGap) -> bool:
     """Return whether a gap is known to hide changes. Any other gap may be a period in which nothing happened."""
     return gap.kind in {GapKind.MISSING, GapKind.UNREADABLE} and gap.first_revision > 0
-
-
-def _read_writer_report(report: ClusterReport) -> WriterReport:
-    chain, revision = get_reported_end(report) or (None, 0)
-    at = report.deltas.current_at or report.told_at
-    now = datetime.now(UTC)
-    is_stopped = at is not None and (now - at > STALE_AFTER or (report.is_recorded and report.is_leaderless(now)))
-    reason = f"no {'recorder' if report.is_recorded else 'manager'} has reported that it records changes since then"
-    return WriterReport(chain=chain, revision=revision, at=at, stopped=reason if is_stopped else "")

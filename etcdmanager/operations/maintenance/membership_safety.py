@@ -12,8 +12,9 @@ from datetime import datetime, timedelta
 from agents.errors import AgentError, NotFoundError, RefusedError, TransientError
 from agents.values._counts import count_of
 from agents.values.durations import format_age
+from etcdmanager.daemon.status._internal.codes import MEMBERS_NOT_OBSERVED
 from etcdmanager.daemon.status.model import MemberStatus
-from etcdmanager.daemon.status.read import _MEMBERS_NOT_OBSERVED, QUERIED_DIRECTLY, ClusterReport
+from etcdmanager.daemon.status.read import QUERIED_DIRECTLY, ClusterReport
 from etcdmanager.etcd.quorum import quorum_size
 
 #: Maximum age of a report that counts as current. The leader reports at least every 70 s, and within seconds of any
@@ -134,7 +135,7 @@ def _check_members_are_observed(report: ClusterReport, name: str) -> SafetyAdvic
 
 
 def _find_outdated_view(report: ClusterReport) -> str:
-    return next((problem.reason for problem in report.problems if problem.reason.startswith(_MEMBERS_NOT_OBSERVED)), "")
+    return next((problem.reason for problem in report.problems if problem.reason.startswith(MEMBERS_NOT_OBSERVED)), "")
 
 
 def check_safe_to_stop(report: ClusterReport, name: str, now: datetime, *, leaves: bool = False) -> SafetyAdvice:

@@ -220,13 +220,15 @@ def _find_later_deltas(
     Return None if there are no such deltas, or if the chosen backup (`listed`) is not the newest one.
     """
     from etcdmanager.stored.deltas._periods.read import read_periods
-    from etcdmanager.stored.deltas.point_in_time import _list_windows
+    from etcdmanager.stored.deltas._periods.windows import describe_windows
+    from etcdmanager.stored.deltas.point_in_time import RestorableWindow
 
     if listed != backups.resolve("latest", stored):
         return None
     chains = value_or_none(try_observe(lambda: read_periods(backups, after=chosen.end))) or ()
     # The cluster's earlier chains may have higher revisions, but they belong to a history that a rollback abandoned.
-    window = next((window for window in _list_windows(chains[:1]) if window.until is not None), None)
+    windows = (RestorableWindow(**fields) for fields in describe_windows(chains[:1]))
+    window = next((window for window in windows if window.until is not None), None)
     return window if window is not None and window.last_revision > chosen.end.revision else None
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import MAXYEAR, MINYEAR, UTC, datetime, timedelta
 
@@ -28,7 +28,8 @@ from etcdmanager.stored.deltas._periods.find import (
     WriterReport,
     find_periods,
 )
-from etcdmanager.stored.deltas._periods.read import StoredChain, read_periods
+from etcdmanager.stored.deltas._periods.read import read_periods
+from etcdmanager.stored.deltas._periods.windows import describe_windows
 from etcdmanager.stored.deltas._typed_points.backup_names import reject_backup_name
 from etcdmanager.stored.deltas.base_backups import check_base_readable, iter_base_backups
 from etcdmanager.stored.deltas.chain import (
@@ -114,7 +115,8 @@ class RestorePointFinder:
 
         Unlike a period of `list-backups`, a window continues across revisions whose times are unknown.
         """
-        return _list_windows(replace(each, periods=each.periods.ignore_times()) for each in read_periods(self._backups))
+        chains = (replace(each, periods=each.periods.ignore_times()) for each in read_periods(self._backups))
+        return tuple(RestorableWindow(**fields) for fields in describe_windows(chains))
 
     def find_by_revision(self, revision: int, *, in_chain: DeltaChainId | None = None) -> RestorePoint:
         """Return the restore point for a revision, from `in_chain` or else the newest delta chain that covers it.
@@ -342,50 +344,6 @@ class RestorePointFinder:
             for moment in segment.moments
         )
         return next((moment.at for moment in moments if moment.revision >= path.revision), path.full.taken_at)
-
-
-def _list_windows(chains: Iterable[StoredChain]) -> tuple[RestorableWindow, ...]:
-    """Return the restorable periods of the chains, and the parts that cannot be read, newest first."""
-    return tuple(
-        window
-        for stored in chains
-        for window in sorted(_iter_windows(stored), key=lambda each: (each.first.taken_at, each.first.revision))[::-1]
-    )
-
-
-def _iter_windows(stored: StoredChain) -> Iterator[RestorableWindow]:
-    periods = stored.periods
-    for period in periods.restorable:
-        # Full backups are retained longer than deltas, so many old backups are periods without a duration.
-        if period.start < period.end or period is periods.restorable[-1]:
-            yield RestorableWindow(
-                lineage=periods.chain,
-                first=replace(period.base, taken_at=period.start, revision=period.first_revision),
-                last_revision=period.last_revision,
-                until=period.end,
-                is_checked=period.first_revision >= stored.unread_revision,
-            )
-    for gap in periods.gaps:
-        if gap.error is not None and gap.start is not None and (before := periods.find_period(gap.start)):
-            yield RestorableWindow(
-                lineage=periods.chain,
-                first=replace(before.base, taken_at=gap.start, revision=gap.first_revision),
-                last_revision=gap.last_revision,
-                until=None,
-                problem=str(gap.error),
-                problem_with="a delta",
-            )
-    reached = max((period.last_revision for period in periods.restorable), default=0)
-    if blocked := [(full, error) for full, error in stored.unusable.items() if full.revision > reached]:
-        full, error = blocked[-1]
-        yield RestorableWindow(
-            lineage=periods.chain,
-            first=full,
-            last_revision=max(full.revision, stored.revisions.last),
-            until=None,
-            problem=str(error),
-            problem_with="the base backup",
-        )
 
 
 def _search_period(
