@@ -70,7 +70,8 @@ def main() -> int:
         if options.json
         else "\n".join(f"{name:<28} {value}" for name, value in vars(figures).items())
     )
-    return int(has_regressed(Figure.BACKUP, figures.ratio.median))
+    is_published_size = all(getattr(options, name) == parser.get_default(name) for name in ("keys", "value_bytes"))
+    return int(is_published_size and has_regressed(Figure.BACKUP, figures.ratio.median))
 
 
 async def measure(group: ManagerGroup, keys: int, value_bytes: int, runs: int, load: float) -> BackupResults:

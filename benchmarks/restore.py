@@ -119,6 +119,8 @@ def main() -> int:
         print(json.dumps(asdict(figures)) if options.json else format_results(figures))
     if not options.json:
         print(format_medians(results))
+    if any(getattr(options, name) != parser.get_default(name) for name in ("keys", "value_bytes", "members")):
+        return 0  # The published ratios apply only to the default size.
     restore = statistics.median(figures.times_bare for figures in results)
     outage = statistics.median(figures.outage_times_bare for figures in results)
     seconds = statistics.median(figures.enter_to_first_write for figures in results)
