@@ -19,12 +19,13 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, fields, replace
 from datetime import timedelta
 from enum import Enum
 from types import MappingProxyType
 
-from agents._user_input.home import expand_home, expand_path_variables
+from agents._user_input.home import expand_path_variables
 from agents._user_input.retention import KEEP_ALL_PERIOD, parse_retention, read_retention_variables
 from agents.codec._settings.reader import Leaf, SettingWarning
 from agents.codec.decode import decode
@@ -32,6 +33,7 @@ from agents.codec.documents import load_json
 from agents.errors import AgentError, SpecError
 from agents.values.durations import parse_human_duration
 from etcdmanager.config._internal.etcd_variables import describe_misspelled_etcd_variables
+from etcdmanager.config._internal.home_paths import describe_literal_paths, expand_flags, expand_variables
 from etcdmanager.config._internal.ignored_settings import (
     MANAGER_PREFIX,
     UNENCRYPTED,
@@ -40,9 +42,9 @@ from etcdmanager.config._internal.ignored_settings import (
     is_encryption_lost,
     suggest_variable,
 )
+from etcdmanager.config._internal.included_files import find_env_file, ignore_key, include_key_file, include_variables
 from etcdmanager.config._internal.manager_file import FileSettings, ManagerFile, read_manager_file
 from etcdmanager.config._internal.peers import check_peer_ports, parse_peers
-from etcdmanager.config._paths.home import KEPT_PATH_FLAGS, expand_flags, expand_variables, find_unknown_users
 from etcdmanager.config.go_flags import KLOG_BOOLEANS, KLOG_TEXTS, split_command_line
 from etcdmanager.config.metrics import default_metrics_listener
 from etcdmanager.config.spec import KeyKind, ManagerConfig, StaticConfig
@@ -299,8 +301,8 @@ FALLBACK_VARIABLES: Mapping[str, str] = MappingProxyType(
 #: Flags that cannot work without another flag.
 _PREREQUISITES = {"require-encryption": "backup-encryption-key-file", "backup-copy-keys": "backup-copy-store"}
 
-#: The flags that identify a member or its files. See `etcdmanager.config._internal.former_names`.
-_NAMES = ("id", "cluster-name", "dns-suffix", "data-dir", *KEPT_PATH_FLAGS)
+#: The flags that identify a member. See `etcdmanager.config._internal.former_names`.
+_NAMES = ("id", "cluster-name", "dns-suffix", "data-dir")
 _NO_SETTINGS = FileSettings(flags={}, variables={})
 _NO_FILE = ManagerFile(typed=_NO_SETTINGS, former=_NO_SETTINGS, unknown_flags=(), warnings=())
 
@@ -330,18 +332,23 @@ def parse_config_document(
     text: str | bytes,
     *,
     where: str,
-    overrides: Mapping[str, str] | None = None,
+    read_text: Callable[[str], str] | None = None,
     warn: Callable[[str], None] | None = None,
 ) -> tuple[dict[str, tuple[str, ...]], dict[str, str]]:
     """Return a configuration file's flags, with overrides from its variables applied, and the variables themselves.
 
-    `overrides` holds the variables of the env-file. `warn` is called for each part of the file that has no effect.
+    With `read_text`, the `key-file` and `env-file` that it names apply too. `warn` is called for each part of the file
+    that has no effect.
     """
     file = _read_document(text, where=where)
+    if read_text is not None:
+        file = include_key_file(file, read_text, where=where)
+        with suppress(AgentError):  # `load_manager_config` reports the error.
+            file = _include_env_file(file, read_text, where=where)
     if warn is not None:
         for warning in file.warnings:
             warn(str(warning))
-    return _resolve_file(file.typed, overrides or {})
+    return _resolve_file(file.typed, {})
 
 
 def _resolve_file(
@@ -582,30 +589,45 @@ def load_manager_config(
 ) -> ManagerConfig:
     """Build the configuration from a command line, reading its `--config` and `--env-file` with `read_text`."""
     values = parse_go_flags(argv)
+    if "config" not in values:
+        return _combine_sources(values, _NO_FILE, environment, read_text)
+    path = expand_flags(values)["config"][-1]
+    file = include_key_file(_read_document(read_text(path), where=path), read_text, where=path)
+    if find_env_file(file) and "env-file" not in values:
+        try:
+            return _combine_sources(values, _include_env_file(file, read_text, where=path), environment, read_text)
+        except AgentError as error:
+            file = ignore_key(file, "env-file", error, where=path)
+    return _combine_sources(values, file, environment, read_text)
+
+
+def _include_env_file(file: ManagerFile, read_text: Callable[[str], str], *, where: str) -> ManagerFile:
+    if not (path := find_env_file(file)):
+        return file
+    variables, warnings = _read_env_file(path, read_text)
+    return include_variables(replace(file, warnings=(*file.warnings, *warnings)), variables, where=where)
+
+
+def _read_env_file(path: str, read_text: Callable[[str], str]) -> tuple[dict[str, str], list[SettingWarning]]:
+    variables = parse_env_file(read_text(path), where=path)
+    unprefixed = (name for name in variables if not name.startswith(MANAGER_PREFIX))
+    return variables, [
+        *check_trailing_comments(variables, where=path),
+        *check_variable_names(unprefixed, (*TUNABLES, *_BY_VARIABLE), where=path),
+    ]
+
+
+def _combine_sources(
+    values: Values, file: ManagerFile, environment: Mapping[str, str], read_text: Callable[[str], str]
+) -> ManagerConfig:
+    """Build the configuration from the command line, its `--env-file`, the manager's file and the environment."""
     given = expand_flags(values)
     files = [given[name][-1] for name in ("config", "env-file") if name in given]
-    file = _NO_FILE
-    overrides: dict[str, str] = {}
-    warnings: list[SettingWarning] = []
-    if "config" in given:
-        path = given["config"][-1]
-        file = _read_document(read_text(path), where=path)
-        warnings += file.warnings
-    if "env-file" in given or file.typed.flags.get("env-file", ("",))[-1]:
-        path = expand_home({**file.typed.flags, **given}["env-file"][-1])
-        try:
-            overrides = parse_env_file(read_text(path), where=path)
-        except AgentError as error:
-            if "env-file" in given:
-                raise
-            # Releases up to 0.6.0 ignored this key, so the file may never have existed.
-            warnings.append(SettingWarning(where=files[0], message=f"ignoring flags.env-file: {error}"))
-        unprefixed = (name for name in overrides if not name.startswith(MANAGER_PREFIX))
-        warnings += check_trailing_comments(overrides, where=path)
-        warnings += check_variable_names(unprefixed, (*TUNABLES, *_BY_VARIABLE), where=path)
+    overrides, of_env_file = _read_env_file(given["env-file"][-1], read_text) if "env-file" in given else ({}, [])
+    warnings = [*file.warnings, *of_env_file]
     in_files, variables = _resolve_file(file.typed, overrides)
     flags = {**in_files, **given}
-    former = {**_resolve_flags(file.former, overrides), **values}
+    former = expand_flags({**_resolve_flags(file.former, overrides), **values})
     try:
         config = build_manager_config(flags, environment={**expand_path_variables(environment), **variables})
     except SpecError as error:
@@ -622,7 +644,7 @@ def load_manager_config(
         unknown_flags=file.unknown_flags,
         warnings=(
             *config.warnings,
-            *find_unknown_users(flags),
+            *describe_literal_paths({**_resolve_flags(file.typed, overrides), **values}),
             *map(str, warnings),
             *([UNENCRYPTED] if is_lost else []),
         ),

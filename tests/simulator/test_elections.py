@@ -169,27 +169,27 @@ def test_managers_switch_to_majority_if_retention_policy_is_added() -> None:
 #: Each safety rule: its module, its source text, the text without the rule, the kind of store, and a script.
 RULES = {
     "the holder needs a lease from every witness": (
-        *("_tenure", "min(expiry, leases.get(token, 0.0))", "expiry"),
+        *("_internal.tenure", "min(expiry, leases.get(token, 0.0))", "expiry"),
         *("", "22; store-cut a; apart a; 15"),
     ),
     "the holder stops when the record expires": (
-        *("_tenure", "confirmed.record.lifetime.total_seconds()", "3600"),
+        *("_internal.tenure", "confirmed.record.lifetime.total_seconds()", "3600"),
         *("", "1; downgrade b; downgrade c; 12; store-cut a; 15"),
     ),
     "an unconfirmed write limits the lifetime": (
-        *("_tenure", "min(expiry, write.started + lifetime.total_seconds())", "expiry"),
+        *("_internal.tenure", "min(expiry, write.started + lifetime.total_seconds())", "expiry"),
         *("", "die b; die c; stranger a; 22; stuck-replies a; suspect a; 14; store-cut a; boot b; boot c; 65"),
     ),
     "the witnesses of an unconfirmed write count": (
-        *("_tenure", "in (confirmed, *tenure.unconfirmed):", "in (confirmed,):"),
+        *("_internal.tenure", "in (confirmed, *tenure.unconfirmed):", "in (confirmed,):"),
         *("", "0.5; unanswered a; 1; apart a; 10"),
     ),
     "a witness waits for its lease to expire": (
-        *("_witness", " and self._elapsed() > self._granted_until", ""),
+        *("_internal.witness", " and self._elapsed() > self._granted_until", ""),
         *("", "latency; 30"),
     ),
     "a retired token is never used again": (
-        *("_witness", "                self._token = _generate_token()\n", ""),
+        *("_internal.witness", "                self._token = _generate_token()\n", ""),
         *("", "10; apart b; apart c; 10; latency; links; 15"),
     ),
     "the holder counts a lease from before its request": (
@@ -209,11 +209,11 @@ RULES = {
         *("", "1; apart a; store-cut a; misjudge b; misjudge c; 1; unwritable b; unwritable c; 60; store-well; 9"),
     ),
     "a majority waits for the lock to expire": (
-        *("_published_record", "return self.read_at < self.compute_rival_expiry()", "return False"),
+        *("_majority.published_record", "return self.read_at < self.compute_rival_expiry()", "return False"),
         *("", "1; downgrade a; misjudge b; misjudge c; 15"),
     ),
     "a majority allows for stale reads of the lock": (
-        *("_published_record", "reluctance=_STALE_READ_MARGIN", "reluctance=timedelta()"),
+        *("_majority.published_record", "reluctance=_STALE_READ_MARGIN", "reluctance=timedelta()"),
         *("", "12; apart a; store-stale; misjudge b; misjudge c; 100"),
     ),
     "a new holder checks for the marker again": (
@@ -225,23 +225,23 @@ RULES = {
         *("", "1; apart a; store-stale; misjudge b; misjudge c; 20"),
     ),
     "a majority waits for the record of another group": (
-        *("_published_record", " or not self._setup.is_known(record.holder)", ""),
+        *("_majority.published_record", " or not self._setup.is_known(record.holder)", ""),
         *("unconditional", "15; stranger c; 15"),
     ),
     "a vote is exclusive": (
-        *("_voter", "is_same_process or now >= vote.until", "True"),
+        *("_majority.voter", "is_same_process or now >= vote.until", "True"),
         *("unconditional", "15; cut a; 15"),
     ),
     "a restarted manager assumes that it has voted": (
-        *("_voter", "setup.elapsed() + PEER_LEASE.total_seconds()", "0.0"),
+        *("_majority.voter", "setup.elapsed() + PEER_LEASE.total_seconds()", "0.0"),
         *("unconditional", "15; cut a; 15; apart a; kill b; 10"),
     ),
     "the leader needs current leases from a majority": (
-        *("_majority", "expiries[quorum - 1]", "expiries[0]"),
+        *("_majority.elect", "expiries[quorum - 1]", "expiries[0]"),
         *("unconditional", "15; apart a; 15"),
     ),
     "the leader counts a vote from before its request": (
-        *("_majority", "until=sent_at + request.duration", "until=self._elapsed() + request.duration"),
+        *("_majority.elect", "until=sent_at + request.duration", "until=self._elapsed() + request.duration"),
         *("unconditional", "15; peer-latency; 5; apart a; 3; store-well; 15"),
     ),
 }

@@ -3,8 +3,6 @@
 Releases up to 0.5.0 read `id: 01` as "1" and `cluster-name: no` as "false". The other members know the member by those
 names, so it must keep them. A manager that uses such a name as it was typed records the name in its data directory.
 A directory that has been used and has no such record therefore belongs to a member with the former name.
-
-Releases up to 0.6.0 did not expand `~`, so a member may have its data in a directory of that name. It stays there.
 """
 
 from __future__ import annotations
@@ -15,7 +13,6 @@ from agents.codec.documents import dump_json, try_parse_json_object
 from agents.host.protocol import Host
 from agents.host.reading import read_text_if_exists
 from etcdmanager.config._internal.data_directory import was_used_before
-from etcdmanager.config._paths.home import KEPT_PATH_FLAGS, describe_literal_path, find_literal_path
 from etcdmanager.config.identity import resolve_data_directory
 from etcdmanager.config.spec import ManagerConfig
 
@@ -27,7 +24,6 @@ def keep_former_names(config: ManagerConfig, host: Host) -> ManagerConfig:
 
     Errors from `resolve_data_directory` apply if the file has such a name.
     """
-    config = _keep_literal_paths(config, host)
     former = config.former_names
     if not former:
         return config
@@ -67,33 +63,6 @@ def record_names(config: ManagerConfig, host: Host) -> None:
     if _read_record(host, data_dir) != names:
         host.make_directory(data_dir, mode=0o700)
         host.write(f"{data_dir}/{_RECORD}", dump_json(names).encode(), mode=0o644)
-
-
-def _keep_literal_paths(config: ManagerConfig, host: Host) -> ManagerConfig:
-    """Return the configuration with the unexpanded paths that are in use, and without their `former_names`."""
-    literals = {flag: text for flag, text in config.former_names.items() if flag.endswith("-dir") and text[:1] == "~"}
-    literals |= {flag: text for flag, text in config.former_names.items() if flag in KEPT_PATH_FLAGS}
-    for flag, literal in literals.items():
-        field = flag.replace("-", "_")
-        expanded = getattr(config, field)
-        if flag == "data-dir":
-            path = _find_literal_data(host, literal=literal, expanded=expanded)
-        else:
-            path = find_literal_path(host, literal=literal, expanded=expanded)
-        if path:
-            warning = describe_literal_path(flag, literal=path, expanded=expanded)
-            config = replace(config, warnings=(*config.warnings, warning), **{field: path})  # type: ignore[arg-type]
-    others = {flag: text for flag, text in config.former_names.items() if flag not in literals}
-    return replace(config, former_names=others)
-
-
-def _find_literal_data(host: Host, *, literal: str, expanded: str) -> str:
-    """Return the directory in which an earlier release kept the member's data, or "" if there is none."""
-    if was_used_before(host, literal):
-        return literal
-    # systemd starts a service in /, whereas the operator's commands run anywhere.
-    is_under_root = not was_used_before(host, expanded) and was_used_before(host, f"/{literal}")
-    return f"/{literal}" if is_under_root else ""
 
 
 def _list_names(config: ManagerConfig) -> dict[str, str]:

@@ -13,9 +13,6 @@ from etcdmanager.config._internal.ignored_settings import MANAGER_PREFIX, RESERV
 
 _API_VERSION = "node-agents/v1"
 _KIND = "EtcdManagerConfig"
-#: The name that `run --help` lists, and the name of the same setting in `FLAGS`.
-_SHORT_KEY_FILE = "key-file"
-_KEY_FILE = "backup-encryption-key-file"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -83,8 +80,6 @@ def _check_known_keys(document: Mapping[str, object], settings: FileSettings) ->
         yield f"unknown apiVersion {version!r}; reading the file as {_API_VERSION}"
     if "config" in settings.flags:
         yield "ignoring flags.config; pass --config on the command line"
-    if settings.flags.get(_SHORT_KEY_FILE) not in {None, settings.flags.get(_KEY_FILE)}:
-        yield f"ignoring flags.{_SHORT_KEY_FILE}, because flags.{_KEY_FILE} is the same setting"
     for name in sorted(RESERVED_VARIABLES.intersection(settings.variables)):
         yield f"ignoring env.{name}, because the manager controls the member's identity and data location"
 
@@ -92,8 +87,6 @@ def _check_known_keys(document: Mapping[str, object], settings: FileSettings) ->
 def _extract_settings(document: Mapping[str, object], where: str) -> FileSettings:
     flags = as_mapping(document.get("flags"), where=f"{where}: flags")
     variables = as_mapping(document.get("env"), where=f"{where}: env")
-    if flags.get(_SHORT_KEY_FILE) and not flags.get(_KEY_FILE):
-        flags = {**flags, _KEY_FILE: flags[_SHORT_KEY_FILE]}
     return FileSettings(
         flags={
             name: tuple(map(_to_flag_text, value if isinstance(value, list) else [value]))

@@ -46,7 +46,7 @@ def resolve_retention(target: Target, *, hourly: timedelta | None, daily: timede
 
 def _format_period(period: timedelta) -> str:
     """Format a period so that the options accept it. They refuse 6m, which may mean months."""
-    return re.sub(r"m$", "min", format_age(period))
+    return "100y" if period == KEEP_ALL_PERIOD else re.sub(r"m$", "min", format_age(period))
 
 
 def _read_local_retention(target: Target) -> RetentionPolicy:

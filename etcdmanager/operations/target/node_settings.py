@@ -45,10 +45,10 @@ def read_local_settings(etcd: str, path: str, *, needed: bool) -> tuple[Mapping[
         if is_required:
             raise
         return {}, {}
-    from etcdmanager.config.flags import FALLBACK_VARIABLES
+    from etcdmanager.config.flags import FALLBACK_VARIABLES, parse_config_document
 
     try:
-        flags, variables = _parse_manager_file(content, path)
+        flags, variables = parse_config_document(content, where=path, read_text=_read_text)
     except SpecError as error:
         if needed:
             raise
@@ -60,18 +60,6 @@ def read_local_settings(etcd: str, path: str, *, needed: bool) -> tuple[Mapping[
         field.replace("_", "-"): variables[name] for name, field in FALLBACK_VARIABLES.items() if name in variables
     }
     return from_variables | {name: texts[-1] for name, texts in flags.items() if texts}, variables
-
-
-def _parse_manager_file(content: bytes, path: str) -> tuple[dict[str, tuple[str, ...]], dict[str, str]]:
-    """Return the flags and variables of a manager's file and of the env-file that it names."""
-    from etcdmanager.config.flags import parse_config_document, parse_env_file
-
-    flags, variables = parse_config_document(content, where=path)
-    if not (env_file := flags.get("env-file", ("",))[-1]):
-        return flags, variables
-    # `_check_manager_file` reports an unusable env-file.
-    overrides = none_on_error(AgentError, lambda: parse_env_file(_read_text(env_file), where=env_file))
-    return parse_config_document(content, where=path, overrides=overrides)
 
 
 def _read_text(path: str) -> str:

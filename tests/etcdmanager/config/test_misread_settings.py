@@ -5,7 +5,6 @@ from __future__ import annotations
 import argparse
 import os
 import re
-from dataclasses import replace
 from datetime import timedelta
 from pathlib import Path
 
@@ -23,6 +22,7 @@ from agents.stores.url import open_store
 from etcdmanager.cli import run_command_line
 from etcdmanager.commands import record, run
 from etcdmanager.config._internal.former_names import keep_former_names
+from etcdmanager.config._internal.ignored_settings import UNENCRYPTED
 from etcdmanager.config._internal.recorder_variables import RECORDER_VARIABLES, check_recorder_file
 from etcdmanager.config.flags import FLAGS, TUNABLES, ManagerFlagKind, describe_ignored_variables, load_manager_config
 from etcdmanager.config.spec import ManagerConfig
@@ -35,13 +35,20 @@ HOURLY, DAILY = PRIMARY_VARIABLES
 REQUIRED = {"cluster-name": "etcd", "backup-store": "/store"}
 
 
+INCLUDED = {
+    "/somewhere": "a key",
+    "/moving": "ETCD_MANAGER_DATA_DIR=/other\nETCD_MANAGER_DAILY_BACKUPS_RETENTION=7d\nETCD_MANAGER_GRPC_PORT=7\n",
+    "/invalid": "ETCD_MANAGER_DAILY_BACKUPS_RETENTION=180\n",
+}
+
+
 def render(flags: dict[str, object] | None = None, env: dict[str, str] | None = None) -> str:
     return yaml.safe_dump({"kind": "EtcdManagerConfig", "flags": REQUIRED | (flags or {}), "env": env or {}})
 
 
 def load(*argv: str, flags: dict[str, object] | None = None, env: dict[str, str] | None = None) -> ManagerConfig:
     def read_text(path: str) -> str:
-        files = {"/config": render(flags, env), "/env": "ETCD_MANAGER_GRPC_PORT=7\n"}
+        files = {"/config": render(flags, env), "/env": "ETCD_MANAGER_GRPC_PORT=7\n", **INCLUDED}
         if path not in files:
             raise NotFoundError(f"cannot read {path}")
         return files[path]
@@ -161,13 +168,27 @@ def test_every_option_of_record_has_a_variable_unless_it_belongs_to_the_command_
         assert has_variable or exempt.intersection(action.option_strings), names
 
 
-def test_missing_env_file_in_the_file_is_only_a_warning() -> None:
-    config = load(flags={"env-file": "/missing"})
+@pytest.mark.parametrize(
+    ("key", "path"), [("env-file", "/missing"), ("env-file", "/invalid"), ("key-file", "/missing")]
+)
+def test_unusable_file_under_a_key_that_earlier_releases_ignored_is_only_a_warning(key: str, path: str) -> None:
+    config = load(flags={key: path})
+
     assert config == load()
-    assert config.warnings == ("/config: ignoring flags.env-file: cannot read /missing",)
+    assert config.warnings[0].startswith(f"/config: ignoring flags.{key}: ")
+    assert (UNENCRYPTED in config.warnings) == (key == "key-file")
+
+
+def test_env_file_in_the_file_only_adds_settings() -> None:
+    config = load(flags={"data-dir": "/data", "env-file": "/moving"}, env={PRIMARY_VARIABLES[1]: "365d"})
+
+    assert (config.data_dir, config.daily_retention.days, config.grpc_port) == ("/data", 365, 7)
+    assert [warning.split()[2] for warning in config.warnings] == [PRIMARY_VARIABLES[1], "ETCD_MANAGER_DATA_DIR"]
 
 
 def test_commands_read_the_key_file_and_env_file_that_the_file_names(home: Path, tmp_path: Path) -> None:
+    home.mkdir()
+    (home / "keys").write_text("a key")
     (tmp_path / "env").write_text("AWS_CA_BUNDLE=~/ca\n")
     (tmp_path / "config").write_text(render({"key-file": "~/keys", "env-file": f"{tmp_path}/env"}))
     flags, variables = read_local_settings("main", f"{tmp_path}/config", needed=True)
@@ -195,31 +216,35 @@ def test_home_is_expanded_in_options_and_stores_but_not_in_passwords(home: Path)
     assert load(env={"OS_PASSWORD": "~/p"}).environment == {"OS_PASSWORD": "~/p"}
 
 
-@pytest.mark.parametrize("source", ["file", "command line"])
-def test_member_stays_in_the_literal_directory_that_an_earlier_release_used(source: str, home: Path) -> None:
-    config = load(flags={"data-dir": "~/etcd"}) if source == "file" else load("--data-dir=~/etcd")
-    assert keep_former_names(config, LocalHost()) == replace(config, data_dir=f"{home}/etcd")
+@pytest.mark.parametrize("name", ["data-dir", "pki-dir", "backup-encryption-key-file", "status-file"])
+def test_manager_and_commands_keep_the_literal_path_that_an_earlier_release_used(name: str, home: Path) -> None:
+    literal = Path("~/x").absolute()
+    file = literal if name.endswith("file") else literal / "myid"
+    file.parent.mkdir(parents=True)
+    file.write_text("a")
+    Path("config").write_text(render({name: "~/x"}))
 
+    config = keep_former_names(load(flags={name: "~/x"}), LocalHost())
+
+    assert config == load(f"--{name}=~/x") == load(f"--{name}={literal}")
+    assert config.warnings[0].startswith(f"{name}: using {literal} instead of {home}/x")
+    assert read_local_settings("main", "config", needed=True)[0][name] == str(literal)
+
+
+def test_directory_that_a_failed_start_has_left_is_not_kept(home: Path) -> None:
     Path("~/etcd").mkdir(parents=True)
-    Path("~/etcd/myid").write_text("a")
-    kept = keep_former_names(config, LocalHost())
+    Path("~/etcd/manager.lock").touch()
 
-    assert kept.data_dir == "~/etcd"
-    assert kept.warnings[0].startswith(f"data-dir: using ./~/etcd instead of {home}/etcd")
+    config = keep_former_names(load(flags={"data-dir": "~/etcd"}), LocalHost())
 
-
-def test_literal_pki_directory_is_kept_until_the_expanded_one_exists(home: Path) -> None:
-    config = load("--pki-dir=~/pki", "--data-dir=/data")
-    Path("~/pki").mkdir(parents=True)
-    assert keep_former_names(config, LocalHost()).pki_dir == "~/pki"
-    (home / "pki").mkdir(parents=True)
-    assert keep_former_names(config, LocalHost()).pki_dir == f"{home}/pki"
+    assert (config.data_dir, config.warnings) == (f"{home}/etcd", ())
 
 
 @pytest.mark.usefixtures("home")
-def test_variable_that_earlier_releases_ignored_does_not_move_the_data() -> None:
-    config = load(flags={"data-dir": "/data"}, env={"ETCD_MANAGER_DATA_DIR": "~/etcd"})
-    assert config.data_dir == "/data"
+@pytest.mark.parametrize("name", ["data-dir", "pki-dir"])
+def test_variable_that_earlier_releases_ignored_does_not_replace_a_path(name: str) -> None:
+    config = load(flags={name: "/data"}, env={variable_for_flag(name): "~/etcd"})
+    assert getattr(config, name.replace("-", "_")) == "/data"
     assert "absolute path" in describe_ignored_variables(config)[0]
 
 

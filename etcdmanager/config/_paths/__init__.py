@@ -1,1 +1,0 @@
-"""The paths in the settings of a manager."""
