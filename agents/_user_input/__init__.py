@@ -1,1 +1,1 @@
-"""Rules for values that users type and that a literal reading would get wrong: paths and retention periods."""
+"""Rules for the values and files that users write: paths, retention periods, and files with keys or credentials."""

@@ -342,9 +342,9 @@ def parse_config_document(
     """
     file = _read_document(text, where=where)
     if read_text is not None:
-        file = include_key_file(file, read_text, where=where)
+        file = include_key_file(file, {}, where=where)
         with suppress(AgentError):  # `load_manager_config` reports the error.
-            file = _include_env_file(file, read_text, where=where)
+            file = _include_env_file(file, {}, read_text, where=where)
     if warn is not None:
         for warning in file.warnings:
             warn(str(warning))
@@ -592,20 +592,24 @@ def load_manager_config(
     if "config" not in values:
         return _combine_sources(values, _NO_FILE, environment, read_text)
     path = expand_flags(values)["config"][-1]
-    file = include_key_file(_read_document(read_text(path), where=path), read_text, where=path)
+    file = include_key_file(_read_document(read_text(path), where=path), environment, where=path)
     if find_env_file(file) and "env-file" not in values:
         try:
-            return _combine_sources(values, _include_env_file(file, read_text, where=path), environment, read_text)
+            complete = _include_env_file(file, environment, read_text, where=path)
+            return _combine_sources(values, complete, environment, read_text)
         except AgentError as error:
             file = ignore_key(file, "env-file", error, where=path)
     return _combine_sources(values, file, environment, read_text)
 
 
-def _include_env_file(file: ManagerFile, read_text: Callable[[str], str], *, where: str) -> ManagerFile:
+def _include_env_file(
+    file: ManagerFile, environment: Mapping[str, str], read_text: Callable[[str], str], *, where: str
+) -> ManagerFile:
     if not (path := find_env_file(file)):
         return file
     variables, warnings = _read_env_file(path, read_text)
-    return include_variables(replace(file, warnings=(*file.warnings, *warnings)), variables, where=where)
+    file = replace(file, warnings=(*file.warnings, *warnings))
+    return include_variables(file, variables, environment, key="env-file", where=where)
 
 
 def _read_env_file(path: str, read_text: Callable[[str], str]) -> tuple[dict[str, str], list[SettingWarning]]:

@@ -1,35 +1,34 @@
 """Apply `key-file` and `env-file` from a manager's file.
 
-Releases up to 0.6.0 ignored both keys, so a working file may name anything there. They therefore only add settings that
-the file lacks, and they are ignored with a warning if they cannot be used.
+Releases up to 0.6.0 ignored both keys, so a working file may name anything there. They therefore rank below every other
+source, and they are ignored with a warning if they cannot be used.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from dataclasses import replace
 
+from agents._user_input.key_file import parse_key_text, read_key_text
 from agents.codec._settings.reader import SettingWarning
 from agents.errors import AgentError
 from etcdmanager.config._internal.home_paths import resolve_path
 from etcdmanager.config._internal.manager_file import FileSettings, ManagerFile
 from etcdmanager.config.variables import variable_for_flag
 
-_KEY_FLAG = "backup-encryption-key-file"
+_KEY_VARIABLE = variable_for_flag("backup-encryption-key-file")
 
 
-def include_key_file(file: ManagerFile, read_text: Callable[[str], str], *, where: str) -> ManagerFile:
-    """Return the file with `key-file` under its full name."""
-    if not (typed := file.typed.flags.get("key-file", ("",))[-1]):
+def include_key_file(file: ManagerFile, environment: Mapping[str, str], *, where: str) -> ManagerFile:
+    """Return the file with `key-file` as a variable, if the manager can encrypt with that key."""
+    if not (path := resolve_path(file.typed.flags.get("key-file", ("",))[-1])):
         return file
-    if (other := file.typed.flags.get(_KEY_FLAG, ("",))[-1]) and other != typed:
-        return ignore_key(file, "key-file", f"flags.{_KEY_FLAG} is the same setting", where=where)
     try:
-        if "://" not in typed:
-            read_text(resolve_path(typed))
+        if "://" not in path:
+            parse_key_text(read_key_text(path), where=path)
     except AgentError as error:
-        return ignore_key(file, "key-file", f"the encryption key is unavailable: {error}", where=where)
-    return replace(file, typed=replace(file.typed, flags={**file.typed.flags, _KEY_FLAG: (typed,)}))
+        return ignore_key(file, "key-file", f"the encryption key is unusable: {error}", where=where)
+    return include_variables(file, {_KEY_VARIABLE: path}, environment, key="key-file", where=where)
 
 
 def find_env_file(file: ManagerFile) -> str:
@@ -37,13 +36,20 @@ def find_env_file(file: ManagerFile) -> str:
     return resolve_path(file.typed.flags.get("env-file", ("",))[-1])
 
 
-def include_variables(file: ManagerFile, variables: Mapping[str, str], *, where: str) -> ManagerFile:
-    """Return the file with those variables of its env-file that it does not set itself."""
-    own = {*file.typed.variables, *map(variable_for_flag, file.typed.flags)}
+def include_variables(
+    file: ManagerFile, variables: Mapping[str, str], environment: Mapping[str, str], *, key: str, where: str
+) -> ManagerFile:
+    """Return the file with those variables from its flag `key` that neither it nor the environment sets."""
+    own = {
+        *file.typed.variables,
+        *(name for name, value in environment.items() if value),
+        *map(variable_for_flag, file.typed.flags),
+    }
     added = {name: value for name, value in variables.items() if name not in own}
     warnings = (
-        SettingWarning(where=where, message=f"ignoring {name} in flags.env-file, because this file sets it too")
+        SettingWarning(where=where, message=f"ignoring {name} from flags.{key}, because it is set elsewhere too")
         for name in sorted(own.intersection(variables))
+        if variables[name] != environment.get(name)
     )
 
     def add(settings: FileSettings) -> FileSettings:

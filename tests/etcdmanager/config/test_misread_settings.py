@@ -36,7 +36,6 @@ REQUIRED = {"cluster-name": "etcd", "backup-store": "/store"}
 
 
 INCLUDED = {
-    "/somewhere": "a key",
     "/moving": "ETCD_MANAGER_DATA_DIR=/other\nETCD_MANAGER_DAILY_BACKUPS_RETENTION=7d\nETCD_MANAGER_GRPC_PORT=7\n",
     "/invalid": "ETCD_MANAGER_DAILY_BACKUPS_RETENTION=180\n",
 }
@@ -46,14 +45,25 @@ def render(flags: dict[str, object] | None = None, env: dict[str, str] | None = 
     return yaml.safe_dump({"kind": "EtcdManagerConfig", "flags": REQUIRED | (flags or {}), "env": env or {}})
 
 
-def load(*argv: str, flags: dict[str, object] | None = None, env: dict[str, str] | None = None) -> ManagerConfig:
+def load(
+    *argv: str,
+    flags: dict[str, object] | None = None,
+    env: dict[str, str] | None = None,
+    process: dict[str, str] | None = None,
+) -> ManagerConfig:
     def read_text(path: str) -> str:
         files = {"/config": render(flags, env), "/env": "ETCD_MANAGER_GRPC_PORT=7\n", **INCLUDED}
         if path not in files:
             raise NotFoundError(f"cannot read {path}")
         return files[path]
 
-    return load_manager_config(["--config=/config", *argv], environment={}, read_text=read_text)
+    return load_manager_config(["--config=/config", *argv], environment=process or {}, read_text=read_text)
+
+
+def write_key(path: Path, *, content: str = "A" * 43 + "=", mode: int = 0o600) -> str:
+    path.write_text(content)
+    path.chmod(mode)
+    return str(path)
 
 
 def parse_record_options(*argv: str) -> tuple[Parser, argparse.Namespace]:
@@ -142,7 +152,9 @@ def test_grace_period_of_years_and_months_is_invalid() -> None:
         parse_period("1y6m")
 
 
-def test_every_option_in_the_help_of_run_has_the_same_effect_in_the_file(capsys: pytest.CaptureFixture[str]) -> None:
+def test_every_option_in_the_help_of_run_has_the_same_effect_in_the_file(
+    capsys: pytest.CaptureFixture[str], tmp_path: Path
+) -> None:
     run.main(["--help"])
     kinds = dict(re.findall(r"^--(\S+) +(\S+)", capsys.readouterr().out.partition("\n\nEach")[0], re.MULTILINE))
     samples = {"boolean": "true", "number": "7", "duration": "7m", "seeds": "a=10.0.0.1", "key": "ec", "file": "/env"}
@@ -151,7 +163,7 @@ def test_every_option_in_the_help_of_run_has_the_same_effect_in_the_file(capsys:
 
     assert len(kinds) == len(FLAGS)
     for name in kinds.keys() - {"config"}:
-        value = samples.get(kinds[name], "/somewhere")
+        value = write_key(tmp_path / "key") if name == "key-file" else samples.get(kinds[name], "/somewhere")
         in_file = load(*needs.get(name, ()), flags={name: yaml.safe_load(value)})
         assert in_file == load(*needs.get(name, ()), f"--{name}={value}"), name
         assert in_file.warnings == (), name
@@ -186,14 +198,30 @@ def test_env_file_in_the_file_only_adds_settings() -> None:
     assert [warning.split()[2] for warning in config.warnings] == [PRIMARY_VARIABLES[1], "ETCD_MANAGER_DATA_DIR"]
 
 
+@pytest.mark.parametrize("defect", [{"mode": 0o644}, {"content": "a password"}])
+def test_key_file_that_cannot_encrypt_does_not_stop_the_backups(defect: dict, tmp_path: Path) -> None:
+    config = load(flags={"key-file": write_key(tmp_path / "key", **defect)})
+
+    assert (config.backup_encryption_key_file, config.warnings[-1]) == ("", UNENCRYPTED)
+
+
+def test_environment_outranks_the_files_that_the_file_names(tmp_path: Path) -> None:
+    process = {PRIMARY_VARIABLES[1]: "5y", "ETCD_MANAGER_BACKUP_ENCRYPTION_KEY_FILE": "/first"}
+
+    config = load(flags={"env-file": "/moving", "key-file": write_key(tmp_path / "second")}, process=process)
+
+    assert (config.daily_retention.days, config.backup_encryption_key_file) == (1825, "/first")
+    assert process.keys() <= {warning.split()[2] for warning in config.warnings}
+
+
 def test_commands_read_the_key_file_and_env_file_that_the_file_names(home: Path, tmp_path: Path) -> None:
     home.mkdir()
-    (home / "keys").write_text("a key")
+    write_key(home / "keys")
     (tmp_path / "env").write_text("AWS_CA_BUNDLE=~/ca\n")
     (tmp_path / "config").write_text(render({"key-file": "~/keys", "env-file": f"{tmp_path}/env"}))
     flags, variables = read_local_settings("main", f"{tmp_path}/config", needed=True)
 
-    assert (flags["backup-encryption-key-file"], variables) == (f"{home}/keys", {"AWS_CA_BUNDLE": f"{home}/ca"})
+    assert (flags["backup-encryption-key-file"], variables["AWS_CA_BUNDLE"]) == (f"{home}/keys", f"{home}/ca")
 
 
 @pytest.mark.parametrize(

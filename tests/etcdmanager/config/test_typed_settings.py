@@ -55,7 +55,10 @@ def load(text: str, *argv: str) -> ManagerConfig:
         ("  status-file:\n    no-deltas: true", "flags.status-file.no-deltas; move it under flags"),
         ("  cluster-name: b", "line 5: ignoring flags.cluster-name, because line 6 sets the same key"),
         ("  config: /e", "pass --config on the command line"),
-        ("  key-file: /a\n  backup-encryption-key-file: /b", "flags.backup-encryption-key-file is the same setting"),
+        (
+            "  key-file: awskms://a\n  backup-encryption-key-file: /b",
+            "from flags.key-file, because it is set elsewhere too",
+        ),
         ("env: {ETCD_NAME: a}", "the manager controls the member's identity and data location"),
         ("  peers: b=10.0.0.2:2380", "did you mean b=10.0.0.2?"),
         ("S3_SECRET=hunter2: x", "ignoring the unknown key S3_SECRET=…"),

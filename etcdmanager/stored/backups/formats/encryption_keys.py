@@ -2,20 +2,12 @@
 
 from __future__ import annotations
 
-import base64
-import binascii
 import hashlib
-import stat
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from pathlib import Path
 
-from agents.errors import SpecError
-from agents.host.os_errors import translate_os_errors
-from agents.host.user_files import read_user_file
+from agents._user_input.key_file import parse_key_text, read_key_text
 from agents.secret import Secret
-
-_KEY_BYTES = 32
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -73,40 +65,13 @@ def read_key_file(path: str) -> BackupKeys:
         NotFoundError: If the file does not exist.
         AccessError: If the file is not readable.
     """
-    with translate_os_errors("read", path):
-        content = read_user_file(Path(path))
-        mode = stat.S_IMODE(Path(path).stat().st_mode)
-    if mode & 0o077:
-        raise SpecError(
-            f"key file {path} can be read by others (mode {mode:04o}); expected mode 0600",
-            code="backup-key-file",
-            hint=f"restrict the file's permissions: chmod 600 {path}",
-        )
-    # Windows programs write a byte order mark, and PowerShell writes UTF-16.
-    encoding = "utf-16" if content[:2] in {b"\xff\xfe", b"\xfe\xff"} else "utf-8-sig"
-    return parse_keys(content.decode(encoding, "replace"), where=path)
+    return parse_keys(read_key_text(path), where=path)
 
 
 def parse_keys(text: str, *, where: str) -> BackupKeys:
     """Return the keys in the content of a key file. Raise SpecError if a line is invalid or there is no key."""
-    lines = [line.partition("#")[0].strip() for line in text.splitlines()]
-    keys = tuple(_parse_key(line, f"{where}: line {number}") for number, line in enumerate(lines, start=1) if line)
-    if not keys:
-        raise SpecError(
-            f"no key found in {where}", code="backup-key-file", hint="generate a key with `openssl rand -base64 32`"
-        )
-    return BackupKeys(keys=keys)
-
-
-def _parse_key(line: str, where: str) -> BackupKey:
-    try:
-        secret = base64.b64decode(line, validate=True)
-    except (binascii.Error, ValueError) as error:
-        raise SpecError(f"{where}: the key is not valid base64", code="backup-key-file") from error
-    if len(secret) != _KEY_BYTES:
-        raise SpecError(
-            f"{where}: the key has {len(secret)} bytes, expected {_KEY_BYTES}",
-            code="backup-key-file",
-            hint="generate a key with `openssl rand -base64 32`",
-        )
-    return BackupKey(id=hashlib.sha256(b"etcd-backup-key-id" + secret).hexdigest()[:16], secret=Secret(secret))
+    keys = (
+        BackupKey(id=hashlib.sha256(b"etcd-backup-key-id" + secret).hexdigest()[:16], secret=Secret(secret))
+        for secret in parse_key_text(text, where=where)
+    )
+    return BackupKeys(keys=tuple(keys))
