@@ -1,6 +1,6 @@
 """The `help`, `version` and `completion` subcommands, which nodeup, protokube and etcd-manager share.
 
-shtab generates the completion scripts. It is imported only when the user presses Tab (see `_completion`).
+shtab generates the completion scripts. It is imported only when the user presses Tab (see `completion`).
 """
 
 from __future__ import annotations
@@ -104,7 +104,7 @@ def _print_version(arguments: argparse.Namespace, parser: argparse.ArgumentParse
 
 
 def _print_completion(arguments: argparse.Namespace, build: ParserFactory, program: str) -> None:
-    from agents.cli._completion.loaders import LINE_VARIABLE, build_loader
+    from agents.cli._internal.completion import LINE_VARIABLE, build_loader
 
     if (line := os.environ.get(LINE_VARIABLE)) is None:
         script = build_loader(program, arguments.shell)

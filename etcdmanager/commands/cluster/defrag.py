@@ -32,7 +32,7 @@ from etcdmanager.operations.maintenance.defrag_plan import (
 )
 from etcdmanager.operations.maintenance.member_requests import request_member_change
 from etcdmanager.operations.maintenance.membership_safety import check_report_is_usable
-from etcdmanager.operations.target._reports.verdict import read_judged_report
+from etcdmanager.operations.target._internal.report_verdict import read_judged_report
 from etcdmanager.operations.target.upstream_refusals import require_native_leader
 from etcdmanager.stored.control.member_requests import MemberOperation, MemberResponse
 

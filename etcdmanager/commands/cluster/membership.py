@@ -27,7 +27,7 @@ from etcdmanager.operations.maintenance.membership_safety import (
     find_best_follower,
     find_member_status,
 )
-from etcdmanager.operations.target._reports.verdict import read_judged_report
+from etcdmanager.operations.target._internal.report_verdict import read_judged_report
 from etcdmanager.operations.target.target import Target
 from etcdmanager.operations.target.upstream_refusals import require_native_leader
 from etcdmanager.stored.control.member_requests import MemberOperation

@@ -19,7 +19,7 @@ from etcdmanager.operations.maintenance.spec_checks import (
     require_unchanged_spec,
     resolve_etcd_version,
 )
-from etcdmanager.operations.target._reports.verdict import read_judged_report
+from etcdmanager.operations.target._internal.report_verdict import read_judged_report
 from etcdmanager.operations.target.target import Target
 
 #: According to the etcd documentation, more than seven members slow down every write without adding useful fault

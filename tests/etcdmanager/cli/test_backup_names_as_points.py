@@ -101,5 +101,5 @@ def test_unix_time_is_not_mistaken_for_a_revision(run) -> None:
 
 def test_plan_names_the_phases_as_the_progress_does(run) -> None:
     names = [line.split()[1] for line in run("restore-backup NAME --plan")[1].splitlines() if line[1:2].isdecimal()]
-    assert names[2:] == ["prepare", "fence", "commit", "verify", "keep", "open", "save"]
+    assert names[2:] == ["prepare", "fence", "commit", "verify", "save"]
     assert len(set(names)) == len(names)

@@ -9,7 +9,7 @@ from agents.codec.encode import encode_attributes
 from agents.values._counts import choose_form, count_of
 from agents.values.durations import format_age
 from agents.values.timestamps import format_timestamp
-from etcdmanager.commands.recovery._phases.table import describe_steps
+from etcdmanager.commands.recovery._restore.phases import KUBERNETES_STEPS, describe_steps, list_omitted_steps
 from etcdmanager.daemon.status.formatting import format_count, format_size
 from etcdmanager.daemon.status.upstream import RollbackEvidence
 from etcdmanager.operations.recovery.point_in_time import PointInTimePlan
@@ -33,13 +33,19 @@ from etcdmanager.stored.backups.verifying.survey import build_restore_warnings
 from etcdmanager.stored.control.leader_report import LeaderReport
 
 
-def preview_restore(plan: RestorePlan, overrides: RestoreOverrides, binaries: Sequence[str]) -> CommandPlan:
+def preview_restore(
+    plan: RestorePlan, overrides: RestoreOverrides, binaries: Sequence[str], *, is_kubernetes: bool = False
+) -> CommandPlan:
     """Return the plan for restoring a backup, in the form that the operator sees and confirms."""
     options = format_confirm_options(plan.judgement, plan.target, overrides, binaries)
     return _build_command_plan(
         "RestorePlan",
         build_restore_plan_document(plan, overrides.gone),
-        format_restore_plan(plan, overrides.gone),
+        format_restore_plan(
+            plan,
+            overrides.gone,
+            omitted=list_omitted_steps(is_kubernetes=is_kubernetes, is_exact=overrides.exact or overrides.clone),
+        ),
         plan.judgement,
         proceed=f"{plan.target.etcd} {plan.listed.text} {options}",
     )
@@ -63,8 +69,8 @@ def preview_point_in_time_restore(
     )
 
 
-def format_restore_plan(plan: RestorePlan, gone: Sequence[str]) -> str:
-    """Format the restore plan as text. `gone` names the members that the operator declared lost."""
+def format_restore_plan(plan: RestorePlan, gone: Sequence[str], *, omitted: Collection[str] = KUBERNETES_STEPS) -> str:
+    """Format the restore plan without the `omitted` steps. `gone` names the members that the operator declared lost."""
     target = plan.target
     contents = plan.verified.contents
     size = format_size(plan.verified.contents.size_bytes)
@@ -83,14 +89,13 @@ def format_restore_plan(plan: RestorePlan, gone: Sequence[str]) -> str:
         ("inspect", f"{plan.listed.text}  {stats}  {verification}"),
         ("compare", _compare_with_live_cluster(plan)),
         *describe_steps(
+            omitted,
             prepare=f"download, verify, unpack and compare on {members} ({size} each){serves}",
             commit=f"swap in the new data on every member, {etcd}",
             verify=(
                 "compare HashKV, key count and revision on all members and test one write; "
                 "on failure, clients are cut off"
             ),
-            keep="for Kubernetes, unless the restore is exact: write the latest state of machines, disks and pods",
-            open="serve clients again, for Kubernetes once its controllers have exited",
             save="back up the replaced data up to its last write, so that the restore can be undone",
         ),
     ]

@@ -13,7 +13,7 @@ from enum import Enum
 from agents.cli.progress import StepReporter, draw_progress_bar, print_progress
 from agents.values.transfers import TransferEstimator
 from etcdmanager.commands.common.progress import show_backup_wait, show_message
-from etcdmanager.commands.recovery._phases.table import SAVE, STEPS
+from etcdmanager.commands.recovery._restore.phases import SAVE, STEPS
 from etcdmanager.daemon.status.formatting import format_progress_bar
 from etcdmanager.operations.target.leader_requests import BackupWaitCallback
 from etcdmanager.stored.control.progress import RestoreProgressReport, render_progress

@@ -146,7 +146,8 @@ def _show_refuse_or_confirm(request: RestoreBackupRequest, proposal: _Proposal) 
     if isinstance(plan, PointInTimePlan):
         preview = preview_point_in_time_restore(plan, request.target, request.overrides, request.binaries)
     else:
-        preview = preview_restore(plan, request.overrides, request.binaries)
+        is_kubernetes = proposal.kubernetes.is_kubernetes
+        preview = preview_restore(plan, request.overrides, request.binaries, is_kubernetes=is_kubernetes)
     exit_code = request.show_plan_or_confirm(add_impact_to_plan(preview, proposal.kubernetes))
     if request.confirmation is ConfirmationMode.ASK:
         # Another operator may have started a restore while the prompt was waiting.

@@ -17,7 +17,7 @@ from agents.stores.memory import MemoryStore
 from agents.stores.protocol import Store
 from etcdmanager.commands.contents._output.changes import format_gap
 from etcdmanager.object_history.timeline._internal.change_kind import ChangeClassifier
-from etcdmanager.object_history.timeline._limits.resolve import resolve_limit
+from etcdmanager.object_history.timeline._internal.limits import resolve_limit
 from etcdmanager.object_history.timeline.timeline import Bound, GapKind, HistoryGap, Timeline, parse_bound
 from etcdmanager.stored.backups.storage.store import BackupStore
 from etcdmanager.stored.deltas._periods.chain_reader import ChainReader

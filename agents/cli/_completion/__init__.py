@@ -1,1 +1,0 @@
-"""Shell completion that costs nothing until the user presses Tab."""

@@ -1,1 +1,0 @@
-"""The steps of a restore as operators see them."""

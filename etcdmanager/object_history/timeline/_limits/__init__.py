@@ -1,1 +1,0 @@
-"""The limits of a range of the history, as --since and --until give them."""
