@@ -18,7 +18,7 @@ SEED = "{seed}"
 
 #: The files that the release check takes from the suites that CI omits. The long run has all others.
 RELEASE_FILES = {
-    "upstream": ("tests/aws/test_shared_cluster.py", "tests/aws/test_switch.py"),
+    "upstream": ("tests/aws/test_switch.py", "tests/aws/test_shared_cluster.py"),
     "slow": (
         "tests/etcdmanager/test_upgrade_from_release.py",
         "tests/etcdmanager/workloads/test_histories.py",
