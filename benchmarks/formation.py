@@ -28,6 +28,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 from agents.cli.tables import format_table
 from agents.values.backup_layout import CONTROL, LOCK_KEY
 from benchmarks.published import Figure, has_regressed
+from benchmarks.single_file import install_executable
 from etcdmanager.daemon.election.lock import decode_lock_record
 from etcdmanager.daemon.election.lock_record import PEER_LEASE_INTERVAL
 from tests.support.go_program import MANAGER, MixedGroup, mixed_group
@@ -109,15 +110,15 @@ async def measure_idle_usage(group: ManagerGroup, seconds: float, *, leader: str
     for role, names in {"leader": {leader}, "follower": processes.keys() - {leader}}.items():
         if names:
             used = max(sum(processes[name].cpu_times()[:2]) - before[name] for name in names)
-            memory = [processes[name].memory_full_info() for name in names]
+            memory = [processes[name].memory_info() for name in names]
             measurements += [
                 FormationMeasurement(what=f"idle {role}, CPU", value=100 * used / seconds, unit="% of a core"),
                 FormationMeasurement(
                     what=f"idle {role}, RSS", value=max(one.rss for one in memory) / 2**20, unit="MiB"
                 ),
                 FormationMeasurement(
-                    what=f"idle {role}, private memory (USS)",
-                    value=max(one.uss for one in memory) / 2**20,
+                    what=f"idle {role}, anonymous memory",
+                    value=max(one.rss - one.shared for one in memory) / 2**20,
                     unit="MiB",
                 ),
             ]
@@ -196,6 +197,8 @@ def main() -> int:
     parser.add_argument("--kills", type=int, default=6, help="number of times to kill the leader to measure failover")
     arguments = parser.parse_args()
     with tempfile.TemporaryDirectory() as directory, manager_group(Path(directory), arguments.members) as group:
+        # By default, managers are forks of an interpreter that has already loaded the code.
+        group.program = (str(install_executable("etcd-manager", group.directory / "opt")),)
         figures = asyncio.run(measure(group, idle=arguments.idle, kills=arguments.kills))
     upstream: list[FormationMeasurement] = []
     if os.environ.get(MANAGER):

@@ -41,5 +41,5 @@ def has_regressed(figure: Figure, ratio: float | None) -> bool:
         print(f"NOT COMPARED: {figure}: the peer is missing (see docs/benchmarks.md)")
         return False
     is_worse = ratio > published * TOLERANCE
-    print(f"{'REGRESSION' if is_worse else 'ok'}: {figure}: ratio {ratio:.2f}, published {published:.2f}")
+    print(f"{'REGRESSION' if is_worse else 'ok'}: {figure}: ratio {ratio:.3g}, published {published:g}")
     return is_worse
