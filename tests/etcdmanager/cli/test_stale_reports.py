@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 from collections.abc import Callable
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
@@ -16,7 +17,7 @@ from agents.stores.local import LocalStore
 from agents.values.timestamps import format_timestamp
 from etcdmanager.cli import run_command_line
 from etcdmanager.config.spec import ClusterSpec
-from etcdmanager.daemon.election.lock_record import TTL
+from etcdmanager.daemon.election.lock_record import LONG_TTL, TTL
 from etcdmanager.daemon.status import liveness
 from etcdmanager.operations.recovery.restore_checks import RestoreOverrides, check_restore
 from etcdmanager.operations.target.target import Target
@@ -37,16 +38,23 @@ class ReportingCluster:
         self.waited_seconds = 0.0
         self.while_waiting: Callable[[], None] = lambda: None
         self._capsys = capsys
+        self._path = path
         ControlStore(self.store).write_spec(ClusterSpec(member_count=3, etcd_version="3.5.16"))
 
     def write(
-        self, *, ago: timedelta, holder: str = "etcd-a", members: tuple[dict[str, object], ...] = HEALTHY_MEMBERS
+        self,
+        *,
+        ago: timedelta,
+        holder: str = "etcd-a",
+        members: tuple[dict[str, object], ...] = HEALTHY_MEMBERS,
+        ttl: timedelta = TTL,
     ) -> None:
         """Write a lock that was acquired `ago` before now by the local clock, and a report that is 20 seconds older."""
         at = datetime.now(UTC) - ago
-        times = {"renewedAt": at, "acquiredAt": at, "expiresAt": at + TTL if holder else at}
+        times = {"renewedAt": at, "acquiredAt": at, "expiresAt": at + ttl if holder else at}
         lock = {"holder": holder, "epoch": 1, **{key: format_timestamp(value) for key, value in times.items()}}
         self.store.write("control/_lock.json", json.dumps(lock).encode())
+        os.utime(self._path / "control/_lock.json", (at.timestamp(),) * 2)
         self.store.write("control/_status.json", build_status_document(*members, told_at=at - timedelta(seconds=20)))
         summary = LeaderReport(
             reported_at=at - timedelta(seconds=20),
@@ -133,6 +141,16 @@ def test_live_cluster_is_not_stale_if_local_clock_is_wrong(cluster: ReportingClu
     assert code == ExitCode.OK
     assert 20 <= json.loads(text)["items"][0]["ageSeconds"] < 80
     assert cluster.run("members", "--safe-to-stop", "etcd-b")[0] == ExitCode.OK
+    assert "S3-newer-data" in cluster.list_restore_refusals()
+
+
+def test_restore_protects_newer_data_if_long_lived_lock_only_appears_expired(
+    cluster: ReportingCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    clock_ahead = timedelta(seconds=30)
+    cluster.write(ago=clock_ahead + timedelta(seconds=60), ttl=LONG_TTL)
+    monkeypatch.setattr("time.sleep", lambda _: cluster.write(ago=clock_ahead, ttl=LONG_TTL))
+
     assert "S3-newer-data" in cluster.list_restore_refusals()
 
 

@@ -9,6 +9,8 @@ from __future__ import annotations
 from dataclasses import replace
 from datetime import datetime, timedelta
 
+from agents.clock import SystemClock
+from etcdmanager.daemon.status._internal.late_renewal import wait_for_late_renewal
 from etcdmanager.daemon.status.read import QUERIED_DIRECTLY, ClusterReport, read_report
 from etcdmanager.operations.target.latest_report import read_latest_report
 from etcdmanager.operations.target.target import Target
@@ -19,11 +21,13 @@ _SAME_PUBLICATION = timedelta(seconds=1)
 
 
 def read_judged_report(target: Target) -> ClusterReport:
-    """Return the last report of this project's managers, which is stale whenever `status` would not trust it.
+    """Return the last report of this project's managers, judged by the same evidence as in `status`.
 
-    Errors from `read_report` propagate. The check takes up to five seconds if the leader lock appears invalid.
+    Errors from `read_report` propagate. The check takes up to 80 seconds if the leader lock has just expired.
     """
     report = read_latest_report(target)
+    if (offset := wait_for_late_renewal(target.store, report, SystemClock())) is not None:
+        report = replace(read_latest_report(target), clock_offset=offset)
     if report.upstream is None and report.told_by != QUERIED_DIRECTLY:
         return report
     return replace(read_report(target.store, target.etcd), refuted="upstream etcd-manager is the leader")
