@@ -52,7 +52,7 @@ test:  ## run the quick tests, as any user
 ci: require-root  ## run what CI runs: lint, the quick tests, real etcd and Kubernetes, and booted machines (needs root)
 	.ci/run
 
-RUN_STEPS = $(PYTHON) -m tests.suites.release_check $(if $(SEED),--seed=$(SEED))
+RUN_STEPS = $(PYTHON) -m tests.suites.release_check $(if $(SEED),--seed=$(SEED)) $(if $(ONLY),--only="$(ONLY)")
 release-check: require-peers require-root $(VENV) $(ETCD)  ## run CI, two clusters of the real kops and new random samples; resumes (needs root and kops)
 	$(RUN_STEPS)
 

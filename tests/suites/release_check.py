@@ -24,7 +24,7 @@ from tests.suites.steps import ROOT, SEED, Step, list_long_steps, list_release_s
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Result:
-    outcome: Literal["passed", "FAILED", "interrupted"]
+    outcome: Literal["passed", "FAILED", "interrupted", "not run"]
     #: The digest of the step's inputs.
     digest: str
     seconds: float
@@ -35,14 +35,15 @@ def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m tests.suites.release_check")
     parser.add_argument("--long", type=parse_shard, metavar="N/TOTAL", help="run this shard of the long run instead")
     parser.add_argument("--seed", type=int, help="repeat the samples of an earlier run")
+    parser.add_argument("--only", default="", metavar="TEXT", help="run only the steps whose name contains this text")
     options = parser.parse_args()
     if changes := _git(ROOT, "status", "--porcelain", "--untracked-files=no"):
         sys.stderr.write(f"cannot run with uncommitted changes:\n{changes}")
         return 3
     if options.long:
         check = ReleaseCheck(ROOT, ROOT / ".cache/test-long", title="The long run")
-        return check.run(list(list_long_steps())[options.long], options.seed)
-    return ReleaseCheck(ROOT, ROOT / ".cache/release-check").run(list(list_release_steps()), options.seed)
+        return check.run(list(list_long_steps())[options.long], options.seed, options.only)
+    return ReleaseCheck(ROOT, ROOT / ".cache/release-check").run(list(list_release_steps()), options.seed, options.only)
 
 
 def parse_shard(text: str) -> slice:
@@ -64,34 +65,36 @@ def select_steps(steps: Sequence[Step], results: Mapping[str, Result], digests: 
 
 
 class ReleaseCheck:
-    """Runs steps in a Git working tree, and saves each result at once."""
+    """Runs steps in a Git working tree, and saves each result at once in a file of its own."""
 
     def __init__(self, root: Path, directory: Path, *, title: str = "The release check") -> None:
         self._root = root
         self._directory = directory
         self._title = title
         self._seed_file = directory / "seed"
-        self._results_file = directory / "results.json"
-        saved = json.loads(self._results_file.read_text()) if self._results_file.exists() else {}
-        self._results = {name: Result(**fields) for name, fields in saved.items()}
 
-    def run(self, steps: Sequence[Step], seed: int | None = None) -> int:
-        """Run the pending steps. If a seed is given, the steps that use it run again."""
+    def run(self, steps: Sequence[Step], seed: int | None = None, only: str = "") -> int:
+        """Run the pending steps whose name contains `only`, and return 0 if all of `steps` have passed.
+
+        If a seed is given, the steps that use it run again.
+        """
         self._directory.mkdir(parents=True, exist_ok=True)
         if seed is not None:
-            seeded = {step.name for step in steps if SEED in "".join(step.command)}
-            self._results = {name: result for name, result in self._results.items() if name not in seeded}
+            for step in steps:
+                if SEED in "".join(step.command):
+                    self._get_path(step, ".json").unlink(missing_ok=True)
         seed = self._keep_seed(seed)
         digests = self._compute_digests(steps)
-        pending = select_steps(steps, self._results, digests)
+        pending = [step for step in select_steps(steps, self._read_results(steps), digests) if only in step.name]
         print(f"{len(pending)} of {len(steps)} steps to run with SEED={seed}. Logs: {self._directory}", flush=True)
         for step in pending:
             self._run_step(step, seed, self._compute_digests([step])[step.name])
 
-        print("\nAll steps:", *(_format_result(step.name, self._results[step.name]) for step in steps), sep="\n")
-        minutes = round(sum(self._results[step.name].seconds for step in steps) / 60)
-        remaining = select_steps(steps, self._results, self._compute_digests(steps))
-        if all(result.outcome == "passed" for result in map(self._results.get, digests)):
+        results = self._read_results(steps)
+        print("\nAll steps:", *(_format_result(step.name, results[step.name]) for step in steps), sep="\n")
+        minutes = round(sum(result.seconds for result in results.values()) / 60)
+        remaining = select_steps(steps, results, self._compute_digests(steps))
+        if not remaining:
             self._seed_file.unlink()
         verdict = f"has {len(remaining)} of {len(steps)} steps left" if remaining else "passed"
         print(f"{self._title} {verdict}. The steps took {minutes // 60} h {minutes % 60} min.")
@@ -112,29 +115,39 @@ class ReleaseCheck:
         }
 
     def _run_step(self, step: Step, seed: int, digest: str) -> None:
-        stem = re.sub(r"[^\w-]+", "_", step.name)
         command = [word.replace(SEED, str(seed)) for word in step.command]
         started = time.monotonic()
         if step.saves_progress:
-            command += ("--progress", str(self._directory / f"{stem}-{digest}-{seed}.json"))
-            previous = self._results.get(step.name)
-            if previous and (previous.outcome, previous.digest) == ("interrupted", digest):
+            command += ("--progress", str(self._get_path(step, f"-{digest}-{seed}.json")))
+            previous = self._read_result(step)
+            if (previous.outcome, previous.digest) == ("interrupted", digest):
                 started -= previous.seconds
 
         outcome = "interrupted"
         try:
-            with (self._directory / f"{stem}.log").open("w") as log:
+            with self._get_path(step, ".log").open("w") as log:
                 status = subprocess.call(command, cwd=self._root, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
             outcome = "FAILED" if status else "passed"
         finally:
-            self._save(step.name, Result(outcome=outcome, digest=digest, seconds=time.monotonic() - started))
+            self._save(step, Result(outcome=outcome, digest=digest, seconds=time.monotonic() - started))
 
-    def _save(self, name: str, result: Result) -> None:
-        self._results[name] = result
-        temporary = self._results_file.with_suffix(".new")
-        temporary.write_text(json.dumps({name: asdict(each) for name, each in self._results.items()}, indent=1))
-        temporary.replace(self._results_file)
-        print(_format_result(name, result), flush=True)
+    def _save(self, step: Step, result: Result) -> None:
+        temporary = self._get_path(step, ".new")
+        temporary.write_text(json.dumps(asdict(result)))
+        temporary.replace(self._get_path(step, ".json"))
+        print(_format_result(step.name, result), flush=True)
+
+    def _read_results(self, steps: Sequence[Step]) -> dict[str, Result]:
+        return {step.name: self._read_result(step) for step in steps}
+
+    def _read_result(self, step: Step) -> Result:
+        path = self._get_path(step, ".json")
+        if not path.exists():
+            return Result(outcome="not run", digest="", seconds=0)
+        return Result(**json.loads(path.read_text()))
+
+    def _get_path(self, step: Step, suffix: str) -> Path:
+        return self._directory / (re.sub(r"[^\w-]+", "_", step.name) + suffix)
 
 
 def _format_result(name: str, result: Result) -> str:

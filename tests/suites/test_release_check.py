@@ -31,7 +31,7 @@ class Repository:
         path.write_text(text)
         self._git("add", name)
 
-    def check(self, **scripts: str) -> tuple[int, list[str]]:
+    def check(self, only: str = "", **scripts: str) -> tuple[int, list[str]]:
         """Run the release check, and return its exit status and the steps that ran."""
         trace = self._root / "trace"
         trace.write_text("")
@@ -39,7 +39,7 @@ class Repository:
             Step(name=name, command=("sh", "-c", f"echo {name} >> trace; {script}"), sources=(f"tests/test_{name}.py",))
             for name, script in scripts.items()
         ]
-        status = ReleaseCheck(self._root, self._root / "state").run(steps)
+        status = ReleaseCheck(self._root, self._root / "state").run(steps, only=only)
         return status, trace.read_text().split()
 
     def _git(self, *arguments: str) -> None:
@@ -56,6 +56,12 @@ def test_interrupted_check_resumes_with_the_interrupted_step(repository: Reposit
         repository.check(first="true", second="sleep 0.2; kill -INT $PPID; sleep 0.1", third="true")
 
     assert repository.check(first="true", second="true", third="true") == (0, ["second", "third"])
+
+
+def test_selected_step_counts_but_does_not_pass_the_check(repository: Repository) -> None:
+    assert repository.check(only="missing", first="true", second="true") == (1, [])
+    assert repository.check(only="sec", first="true", second="true") == (1, ["second"])
+    assert repository.check(first="true", second="true") == (0, ["first"])
 
 
 def test_repaired_test_repeats_only_the_failed_step(repository: Repository) -> None:
