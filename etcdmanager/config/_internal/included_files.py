@@ -23,11 +23,6 @@ def include_key_file(file: ManagerFile, environment: Mapping[str, str], *, where
     """Return the file with `key-file` as a variable, if the manager can encrypt with that key."""
     if not (path := resolve_path(file.typed.flags.get("key-file", ("",))[-1])):
         return file
-    try:
-        if "://" not in path:
-            parse_key_text(read_key_text(path), where=path)
-    except AgentError as error:
-        return ignore_key(file, "key-file", f"the encryption key is unusable: {error}", where=where)
     return include_variables(file, {_KEY_VARIABLE: path}, environment, key="key-file", where=where)
 
 
@@ -39,13 +34,22 @@ def find_env_file(file: ManagerFile) -> str:
 def include_variables(
     file: ManagerFile, variables: Mapping[str, str], environment: Mapping[str, str], *, key: str, where: str
 ) -> ManagerFile:
-    """Return the file with those variables from its flag `key` that neither it nor the environment sets."""
+    """Return the file with those variables from its flag `key` that neither it nor the environment sets.
+
+    An unusable encryption key is omitted, because it would stop all backups.
+    """
     own = {
         *file.typed.variables,
         *(name for name, value in environment.items() if value),
         *map(variable_for_flag, file.typed.flags),
     }
     added = {name: value for name, value in variables.items() if name not in own}
+    try:
+        _check_local_key(resolve_path(added.get(_KEY_VARIABLE, "")))
+    except AgentError as error:
+        del added[_KEY_VARIABLE]
+        subject = key if len(variables) == 1 else f"{key}'s {_KEY_VARIABLE}"
+        file = ignore_key(file, subject, f"the encryption key is unusable: {error}", where=where)
     warnings = (
         SettingWarning(where=where, message=f"ignoring {name} from flags.{key}, because it is set elsewhere too")
         for name in sorted(own.intersection(variables))
@@ -62,3 +66,9 @@ def ignore_key(file: ManagerFile, key: str, reason: object, *, where: str) -> Ma
     """Return the file with a warning that one of its flags has no effect."""
     warning = SettingWarning(where=where, message=f"ignoring flags.{key}: {reason}")
     return replace(file, warnings=(*file.warnings, warning))
+
+
+def _check_local_key(path: str) -> None:
+    """A key at a URL is not checked, because an outage of its store must not turn encryption off."""
+    if path and "://" not in path:
+        parse_key_text(read_key_text(path), where=path)

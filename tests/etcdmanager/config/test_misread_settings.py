@@ -37,6 +37,7 @@ REQUIRED = {"cluster-name": "etcd", "backup-store": "/store"}
 
 INCLUDED = {
     "/moving": "ETCD_MANAGER_DATA_DIR=/other\nETCD_MANAGER_DAILY_BACKUPS_RETENTION=7d\nETCD_MANAGER_GRPC_PORT=7\n",
+    "/keyless": "ETCD_MANAGER_BACKUP_ENCRYPTION_KEY_FILE=/missing\nETCD_MANAGER_DAILY_BACKUPS_RETENTION=5y\n",
     "/invalid": "ETCD_MANAGER_DAILY_BACKUPS_RETENTION=180\n",
 }
 
@@ -202,6 +203,13 @@ def test_env_file_in_the_file_only_adds_settings() -> None:
 def test_key_file_that_cannot_encrypt_does_not_stop_the_backups(defect: dict, tmp_path: Path) -> None:
     config = load(flags={"key-file": write_key(tmp_path / "key", **defect)})
 
+    assert (config.backup_encryption_key_file, config.warnings[-1]) == ("", UNENCRYPTED)
+
+
+def test_env_file_that_names_a_missing_key_does_not_stop_the_backups() -> None:
+    config = load(flags={"env-file": "/keyless"})
+
+    assert config.daily_retention.days == 1825
     assert (config.backup_encryption_key_file, config.warnings[-1]) == ("", UNENCRYPTED)
 
 
