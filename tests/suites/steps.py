@@ -56,7 +56,8 @@ def list_release_steps() -> Iterator[Step]:
     yield _build_simulation_step(1_000)
     yield _build_crash_step("crash-matrix sample", "--sample=3")
     yield Step(name="fuzz", command=(*_MAKE, "fuzz"), sources=("tests/parsers/fuzz.py",))
-    yield Step(name="ci", command=(".ci/run",))
+    # KOPS_PROGRAMS would change the images and addons of CI's clusters.
+    yield Step(name="ci", command=("env", "--unset=KOPS_PROGRAMS", ".ci/run"))
 
 
 def list_long_steps() -> Iterator[Step]:
