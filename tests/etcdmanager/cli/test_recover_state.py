@@ -289,18 +289,39 @@ def test_object_that_was_deleted_after_the_recovery_stays_deleted(bucket: Versio
     assert "nothing to bring back" in run("recover-state", "--yes")[1]
 
 
-@pytest.mark.parametrize("bucket", ["gcs-soft-delete"], indirect=True)
-def test_key_store_outside_the_directory_comes_back(bucket: VersionedBucket, run: Run) -> None:
-    expected = create(bucket, keyStore=f"{bucket.url}/keys")
-    for name in [name for name in expected if "/pki/" in name]:
-        bucket.put(moved := name.replace(f"{NAME}/pki", "keys"), expected[name])
-        expected[moved] = expected.pop(name)
+@pytest.mark.parametrize("bucket", ["gcs-versions", "gcs-soft-delete", "azure-soft-delete"], indirect=True)
+@pytest.mark.parametrize("moved", [("pki",), ("secrets",), ("secrets", "pki")], ids="+".join)
+def test_stores_outside_the_directory_come_back(bucket: VersionedBucket, run: Run, moved: tuple[str, ...]) -> None:
+    fields = {"pki": "keyStore", "secrets": "secretStore"}
+    expected = create(bucket, **{fields[store]: f"{bucket.url}/outside/{store}" for store in moved})
+    for name in [name for name in expected if name.split("/")[1] in moved]:
+        bucket.put(outside := name.replace(NAME, "outside"), expected[name])
+        expected[outside] = expected.pop(name)
         del bucket.bucket.objects[name]
+    bucket.put(removed := f"outside/{moved[0]}/removed", b"outdated")
     bucket.wait(HOUR)
-    bucket.delete_tree("keys/")
+    for prefix in (removed, *(f"outside/{store}/" for store in moved)):
+        bucket.delete_tree(prefix)
+        bucket.wait(MOMENT)
     delete(bucket)
 
     assert (run("recover-state", "--yes")[0], bucket.read_all()) == (0, expected)
+
+
+@pytest.mark.parametrize("bucket", ["gcs-soft-delete"], indirect=True)
+def test_hint_for_an_earlier_deletion_includes_its_outside_store(bucket: VersionedBucket, run: Run) -> None:
+    expected = create(bucket, secretStore=f"{bucket.url}/outside") | {"outside/admin": b"token"}
+    del expected[f"{NAME}/secrets/admin"], bucket.bucket.objects[f"{NAME}/secrets/admin"]
+    bucket.put("outside/admin", b"token")
+    bucket.wait(HOUR)
+    bucket.delete_tree("outside/")
+    bucket.wait(MOMENT)
+    delete(bucket)
+    create(bucket, "second", backup=LATER)
+    delete(bucket)
+    (at,) = re.findall(r"--at (\S+Z)", run("recover-state")[1].partition("another deletion")[2])
+
+    assert (run("recover-state", "--yes", "--at", at)[0], bucket.read_all()) == (0, expected)
 
 
 @on_gcs

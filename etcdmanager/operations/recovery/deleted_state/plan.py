@@ -20,6 +20,7 @@ from etcdmanager.operations.recovery.deleted_state._internal.deletions import (
     History,
     assume_deletion_times,
     choose_deletion,
+    extend_to_stores,
     find_deletions,
 )
 from etcdmanager.operations.recovery.deleted_state._internal.directory import ClusterDirectory
@@ -103,10 +104,14 @@ def plan_state_recovery(request: StateRequest, *, deletion: Deletion | None = No
         )
     history, deletions, chosen = _locate_deletion(directory, listed, request.at, deletion)
     spec = _read_spec(directory, history, chosen)
-    for prefix, url in _find_moved_stores(spec, request.store.url):
+    moved = dict(_find_moved_stores(spec, request.store.url))
+    for prefix, url in moved.items():
         directory = directory.mount(prefix, request.open_store(url))
         listed = {key: listed[key] for key in listed if not key.startswith(prefix)} | {**directory.read_history(prefix)}
         history, deletions, chosen = _locate_deletion(directory, listed, request.at, deletion)
+    # kops deletes these stores first. A soft-deleted spec hid them from an earlier plan, and from its hints for --at.
+    outside = {key: history[key] for key in history if key.startswith(tuple(moved))}
+    chosen = None if chosen is None else extend_to_stores(chosen, deletions, outside)
 
     selection = Selection() if chosen is None else select_versions(history, chosen, deletions, request.excluded)
     keys = {*(key for key in history if history[key][-1].is_current), *(version.key for version in selection.wanted)}

@@ -83,6 +83,16 @@ def choose_deletion(deletions: Sequence[Deletion], at: datetime | None) -> Delet
     return Deletion(started_at=at, ended_at=begun[0].ended_at if begun else NEVER)
 
 
+def extend_to_stores(deletion: Deletion, deletions: Sequence[Deletion], stores: History) -> Deletion:
+    """Return `deletion`, starting early enough to include its part in stores that were unknown when it was chosen.
+
+    `deletions` were found with those stores. Their own start is unreliable once Azure has forgotten the undone parts.
+    """
+    same = [found for found in deletions if found.overlaps(deletion)]
+    ends = [_get_end(v) for versions in stores.values() for v in versions if any(found.includes(v) for found in same)]
+    return replace(deletion, started_at=min([deletion.started_at, *ends]))
+
+
 def assume_deletion_times(history: History, creations: Sequence[datetime]) -> History:
     """Date the deletions that Azure does not record, just after the last write of the cluster that they belong to.
 
