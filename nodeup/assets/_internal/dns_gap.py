@@ -7,7 +7,7 @@ responded again. nodeup restarts networkd for some network plugins, and needrest
 from __future__ import annotations
 
 import socket
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from datetime import timedelta
 from pathlib import Path
 from typing import TypeVar
@@ -32,9 +32,14 @@ def send_despite_dns_gap(
         send,
         on=OSError,
         is_final=lambda error: not (_is_temporary_lookup_failure(error) and resolved_directory.exists()),
-        delays=delays_within(clock, _TIMEOUT, _INTERVAL),
+        delays=_delays_from_first_failure(clock),
         sleep=clock.sleep,
     )
+
+
+def _delays_from_first_failure(clock: Clock) -> Iterator[timedelta]:
+    """Start the timeout when the first delay is needed, so that a slow redirect does not use it up."""
+    yield from delays_within(clock, _TIMEOUT, _INTERVAL)
 
 
 def _is_temporary_lookup_failure(error: OSError) -> bool:
