@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Iterator
-from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
@@ -13,7 +12,7 @@ from tests.fakes.api_server import ApiServers
 from tests.machines.api_port import REQUEST_COMMAND, SERVERS, plan_worker_files
 from tests.machines.harness.bed import Bed
 from tests.machines.harness.machine import Machine
-from tests.machines.harness.shell import eventually, host
+from tests.machines.harness.shell import eventually
 
 pytestmark = pytest.mark.machine
 
@@ -23,7 +22,7 @@ ROOT = Path(__file__).resolve().parents[2]
 @pytest.fixture
 def machine(executable: Path, tmp_path: Path) -> Iterator[Machine]:
     """A worker with two fake API servers in separate network namespaces."""
-    with Bed("way") as bed, ExitStack() as cleanup:
+    with Bed("way") as bed:
         worker = bed.machine("worker", 21)
         worker.put("/var/lib/kubelet/kubeconfig", ApiServers(tmp_path).kubeconfig)
         worker.put("/etc/ca.crt", (tmp_path / "ca.crt").read_bytes())
@@ -35,7 +34,6 @@ def machine(executable: Path, tmp_path: Path) -> Iterator[Machine]:
             number = int(address.rpartition(".")[2])
             namespace = f"{bed.network.namespace}-{number}"
             bed.network.plug(namespace, number)
-            cleanup.callback(host, "ip", "netns", "del", namespace)
             program = (sys.executable, "-m", "tests.fakes.api_server", tmp_path, address, *SERVERS)
             bed.network.serve(*program, log="api.log", environment={"PYTHONPATH": str(ROOT)}, namespace=namespace)
         worker.boot(user_data="#cloud-config\n", hosts={"api.internal.c.example.com": SERVERS[0]})

@@ -24,6 +24,7 @@ class Network:
         self.namespace = f"na-{name}"
         self._directory = directory
         self._services: list[subprocess.Popen[bytes]] = []
+        self._plugged: set[str] = set()
         host("ip", "netns", "del", self.namespace, check=False)
         host("ip", "netns", "add", self.namespace)
         # A bridge without an address of its own takes the lowest of its ports. Replacing a machine could then change
@@ -85,6 +86,7 @@ class Network:
         host("ip", "netns", "del", machine_namespace, check=False)
         host("ip", "-n", self.namespace, "link", "del", port, check=False)
         host("ip", "netns", "add", machine_namespace)
+        self._plugged.add(machine_namespace)
         self._ip(f"link add {port} type veth peer name eth0 netns {machine_namespace}\nlink set {port} master br0 up\n")
         host(
             "ip", "-n", machine_namespace, "-batch", "-",
@@ -98,7 +100,7 @@ class Network:
         self._ip(f"route replace {subnet} via {address}\n")
 
     def close(self) -> None:
-        """Stop the services and delete the namespace."""
+        """Stop the services, and delete the bridge's namespace and those that `plug` created."""
         for service in self._services:
             service.terminate()
         for service in self._services:
@@ -107,7 +109,8 @@ class Network:
             except subprocess.TimeoutExpired:
                 service.kill()
                 service.wait()
-        host("ip", "netns", "del", self.namespace, check=False)
+        for namespace in (*self._plugged, self.namespace):
+            host("ip", "netns", "del", namespace, check=False)
 
 
 def _set_namespace(descriptor: int) -> None:

@@ -55,8 +55,6 @@ def network(tmp_path: Path) -> Iterator[Network]:
     made.close()
     for log in tmp_path.glob("*.log"):
         print(f"{log.name}:\n{log.read_text()[-2000:]}")
-    for number in (*SERVERS, 21):
-        host("ip", "netns", "del", f"{made.namespace}-{number}", check=False)
 
 
 def test_failover_after_link_loss_completes_before_node_becomes_not_ready(network: Network, tmp_path: Path) -> None:

@@ -146,8 +146,6 @@ def control_plane(tmp_path: Path) -> Iterator[ControlPlane]:
         yield ControlPlane(tmp_path, network)
     finally:
         network.close()
-        for number in (*ETCDS, NODE):
-            host("ip", "netns", "del", f"{network.namespace}-{number}", check=False)
 
 
 @pytest.mark.parametrize(("lost", "within"), [("API server", 10), ("etcd", 15)])
