@@ -93,6 +93,8 @@ def _handle_earlier_blob(bucket: Bucket, name: str, request: Request, query: Map
     """Handle Undelete Blob, and reading or copying a version."""
     blob = bucket.objects.get(name)
     if query.get("comp") == "undelete":
+        if name in bucket.denied:
+            return _error_response(403, "AuthorizationPermissionMismatch")
         if blob is None and bucket.keeps == "soft-delete" and bucket.earlier.get(name):
             bucket.objects[name] = replace(bucket.earlier.pop(name)[-1], ended=None)
         return FakeResponse()

@@ -41,6 +41,8 @@ class Bucket:
     #: "versions" or "soft-delete" if the bucket keeps deleted and overwritten objects, which are then in `earlier`.
     keeps: str = ""
     earlier: dict[str, list[Object]] = field(default_factory=dict)
+    #: The names of the blobs that Azure's mock refuses to undelete.
+    denied: set[str] = field(default_factory=set)
 
     def list_versions(self, prefix: str) -> list[tuple[str, Object]]:
         """Return the earlier and current objects, sorted by name and generation."""

@@ -61,7 +61,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     steps = StepReporter()
     total = len(plan.selection.wanted)
     result = recover_state(
-        request, plan, on_progress=lambda done: steps.show(f"brought back {done} of {total} objects")
+        request, plan, on_progress=lambda done: steps.show(f"brought back {done} of {max(done, total)} objects")
     )
     steps.show("")
     lines = [
@@ -130,6 +130,11 @@ def _describe_objects(request: StateRequest, plan: StatePlan) -> Iterator[str]:
     for top, count in sorted(Counter(version.key.partition("/")[0] for version in wanted).items()):
         names = [version.key.partition("/")[2] for version in wanted if version.key.startswith(f"{top}/")]
         yield f"  {top}/: {', '.join(names) if top in _NAMED_DIRECTORIES else count}" if names else f"  {top}"
+    if plan.hidden_stores:
+        yield (
+            f"This plan cannot list {' and '.join(plan.hidden_stores)}, because the spec is soft-deleted. "
+            "If the spec names other stores for them, those come back too."
+        )
     yield "Commands, requests, locks and pauses stay deleted. No existing object is overwritten."
     if archived := [version.key for version in wanted if version.availability is Availability.ARCHIVED]:
         yield f"! archived, and must be retrieved first: {format_keys(archived)}"
@@ -166,6 +171,7 @@ def _build_document(request: StateRequest, plan: StatePlan) -> dict[str, object]
         "objects": [version.key for version in plan.selection.wanted],
         "newer": plan.newer,
         "backups": plan.backups,
+        "hiddenStores": plan.hidden_stores,
         "doubts": plan.doubts,
         "problems": plan.problems,
         "refused": plan.refused.code if plan.refused else None,

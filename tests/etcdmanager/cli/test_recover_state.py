@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Callable, Iterator
+from copy import deepcopy
 from datetime import timedelta
 
 import pytest
@@ -20,6 +21,8 @@ CA = "pki/private/kubernetes-ca/keyset.yaml"
 OLD, NEW, LATER = (f"{MAIN}/2026-01-0{day}T00:00:00Z-000001" for day in (1, 2, 3))
 FILES = ("_etcd_backup.meta", "etcd.backup.gz")
 TRANSIENT = ("_lock.json", "_pause.json", "_status.json", "2026-01-01T00:00:00Z-000000/_command.json")
+MOVED_STORES = (("pki",), ("secrets",), ("secrets", "pki"))
+DAY = timedelta(days=1)
 HOUR = timedelta(hours=1)
 MOMENT = timedelta(seconds=3)
 Run = Callable[..., tuple[int, str]]
@@ -28,6 +31,9 @@ extended = pytest.mark.extended
 on_s3 = pytest.mark.parametrize("bucket", ["s3"], indirect=True)
 on_gcs = pytest.mark.parametrize("bucket", ["gcs-versions"], indirect=True)
 on_all = pytest.mark.parametrize("bucket", [pytest.param(kind, marks=extended) for kind in KINDS], indirect=True)
+#: The buckets that record the time of a deletion.
+on_dated = pytest.mark.parametrize("bucket", [kind for kind in KINDS if kind != "azure-versions"], indirect=True)
+with_moved_stores = pytest.mark.parametrize("moved", MOVED_STORES, ids="+".join)
 
 
 @pytest.fixture
@@ -48,8 +54,8 @@ def run(capsys: pytest.CaptureFixture[str]) -> Run:
     return run_command
 
 
-def create(bucket: VersionedBucket, life: str = "first", *, backup: str = NEW, **spec: object) -> dict[str, bytes]:
-    """Write a cluster in kops' order, and return the objects that a recovery must bring back."""
+def build_objects(life: str, backup: str, spec: dict[str, object]) -> dict[str, bytes]:
+    """Return a cluster's objects by their keys in the default layout, in the order in which kops writes them."""
     spec.setdefault("etcdClusters", [{"name": "main", "etcdMembers": [{"instanceGroup": "control-plane"}]}])
     document = json.dumps({"metadata": {"creationTimestamp": life}, "spec": spec}).encode()
     keys = (
@@ -57,7 +63,12 @@ def create(bucket: VersionedBucket, life: str = "first", *, backup: str = NEW, *
         "secrets/admin", "addons/bootstrap-channel.yaml", f"{MAIN}/control/etcd-cluster-spec",
         f"{MAIN}/control/etcd-cluster-created", *(f"{backup}/{file}" for file in FILES),
     )  # fmt: skip
-    objects = {"config": document, "cluster-completed.spec": document} | {key: f"{life} {key}".encode() for key in keys}
+    return {"config": document, "cluster-completed.spec": document} | {key: f"{life} {key}".encode() for key in keys}
+
+
+def create(bucket: VersionedBucket, life: str = "first", *, backup: str = NEW, **spec: object) -> dict[str, bytes]:
+    """Write a cluster, and return the objects that a recovery must bring back."""
+    objects = build_objects(life, backup, spec)
     for key, content in (objects | {f"{MAIN}/control/{key}": b"{}" for key in TRANSIENT}).items():
         bucket.put(f"{NAME}/{key}", content)
     bucket.wait(HOUR)
@@ -67,6 +78,33 @@ def create(bucket: VersionedBucket, life: str = "first", *, backup: str = NEW, *
 def delete(bucket: VersionedBucket, below: str = "", *, stop_at: str = "~") -> None:
     bucket.delete_tree(f"{NAME}/{below}", stop_at=stop_at)
     bucket.wait(HOUR)
+
+
+def create_with_outside_stores(
+    bucket: VersionedBucket, moved: tuple[str, ...], life: str = "first", *, backup: str = NEW
+) -> dict[str, bytes]:
+    """Like `create`, with more keys and secrets, and with the `moved` directories below "outside/"."""
+    fields = {"pki": "keyStore", "secrets": "secretStore"}
+    objects = build_objects(life, backup, {fields[store]: f"{bucket.url}/outside/{store}" for store in moved})
+    more = (
+        "secrets/dockerconfig", "secrets/kubelet", "secrets/system:monitoring", "pki/ssh/public/admin/fingerprint",
+        "pki/private/apiserver-aggregator-ca/keyset.yaml", "pki/private/etcd-clients-ca/keyset.yaml",
+    )  # fmt: skip
+    objects |= {key: f"{life} {key}".encode() for key in more}
+    located = {f"{'outside' if key.split('/')[0] in moved else NAME}/{key}": objects[key] for key in objects}
+    for name, content in located.items():
+        bucket.put(name, content)
+    bucket.wait(HOUR)
+    return located
+
+
+def delete_with_outside_stores(bucket: VersionedBucket, *, pause: timedelta = MOMENT) -> None:
+    """Delete the secrets, the keys and the directory, in kops' order. `pause` precedes the directory."""
+    bucket.delete_tree("outside/secrets/")
+    bucket.wait(MOMENT)
+    bucket.delete_tree("outside/pki/")
+    bucket.wait(pause)
+    delete(bucket)
 
 
 def consent(bucket: VersionedBucket) -> tuple[str, ...]:
@@ -177,9 +215,11 @@ def test_secrets_that_kops_deleted_first_come_back(bucket: VersionedBucket, run:
 
 @on_gcs
 def test_secret_that_was_deleted_before_the_last_update_stays_deleted(bucket: VersionedBucket, run: Run) -> None:
-    expected = create(bucket)
-    delete(bucket, "secrets/")
-    del expected[f"{NAME}/secrets/admin"]
+    expected = create_with_outside_stores(bucket, ())
+    for name in (f"{NAME}/secrets/admin", f"{NAME}/secrets/dockerconfig"):
+        bucket.delete(name)
+        del expected[name]
+    bucket.wait(HOUR)
     bucket.put(f"{NAME}/config", expected[f"{NAME}/config"])
     bucket.wait(HOUR)
     delete(bucket)
@@ -289,36 +329,113 @@ def test_object_that_was_deleted_after_the_recovery_stays_deleted(bucket: Versio
     assert "nothing to bring back" in run("recover-state", "--yes")[1]
 
 
-@pytest.mark.parametrize("bucket", ["gcs-versions", "gcs-soft-delete", "azure-soft-delete"], indirect=True)
-@pytest.mark.parametrize("moved", [("pki",), ("secrets",), ("secrets", "pki")], ids="+".join)
+@on_dated
+@with_moved_stores
 def test_stores_outside_the_directory_come_back(bucket: VersionedBucket, run: Run, moved: tuple[str, ...]) -> None:
-    fields = {"pki": "keyStore", "secrets": "secretStore"}
-    expected = create(bucket, **{fields[store]: f"{bucket.url}/outside/{store}" for store in moved})
-    for name in [name for name in expected if name.split("/")[1] in moved]:
-        bucket.put(outside := name.replace(NAME, "outside"), expected[name])
-        expected[outside] = expected.pop(name)
-        del bucket.bucket.objects[name]
     bucket.put(removed := f"outside/{moved[0]}/removed", b"outdated")
-    bucket.wait(HOUR)
-    for prefix in (removed, *(f"outside/{store}/" for store in moved)):
-        bucket.delete_tree(prefix)
-        bucket.wait(MOMENT)
-    delete(bucket)
+    expected = create_with_outside_stores(bucket, moved)
+    bucket.delete(removed)
+    bucket.wait(MOMENT)
+    delete_with_outside_stores(bucket)
+
+    code, plan = run("recover-state")
+
+    assert (code, "INCOMPLETE" in plan, bucket.read_all()) == (0, False, {})
+    assert ("cannot list" in plan) == (getattr(bucket.bucket, "keeps", "") == "soft-delete")
+    assert (run("recover-state", "--yes")[0], bucket.read_all()) == (0, expected)
+
+
+@on_dated
+@pytest.mark.parametrize("options", [(), ("--at=2h",)], ids=["last", "at"])
+def test_token_that_was_deleted_alone_does_not_start_the_deletion(
+    bucket: VersionedBucket, run: Run, options: tuple[str, ...]
+) -> None:
+    expected = create_with_outside_stores(bucket, ("secrets", "pki"))
+    for name in ("outside/secrets/system:monitoring", "outside/secrets/dockerconfig", f"{NAME}/instancegroup/first"):
+        bucket.delete(name)
+        del expected[name]
+        bucket.wait(DAY)
+    delete_with_outside_stores(bucket)
+
+    assert (run("recover-state", "--yes", *options)[0], bucket.read_all()) == (0, expected)
+
+
+@on_dated
+def test_at_excludes_secrets_that_look_like_an_interrupted_deletion(bucket: VersionedBucket, run: Run) -> None:
+    expected = create_with_outside_stores(bucket, ("secrets",))
+    for name in ("outside/secrets/admin", "outside/secrets/dockerconfig"):
+        bucket.delete(name)
+        del expected[name]
+    bucket.wait(DAY)
+    delete_with_outside_stores(bucket)
+
+    assert (run("recover-state", "--yes", "--at=2h")[0], bucket.read_all()) == (0, expected)
+
+
+@on_dated
+def test_at_that_misses_all_secrets_is_incomplete_and_names_their_time(bucket: VersionedBucket, run: Run) -> None:
+    expected = create_with_outside_stores(bucket, ("secrets",))
+    delete_with_outside_stores(bucket, pause=DAY)
+
+    code, output = run("recover-state", "--yes", "--at=2h")
+
+    assert (code, "has no secrets" in output) == (2, True)
+    (at,) = re.findall(r"add --at (\S+Z)", output)
+    assert (run("recover-state", "--yes", "--at", at)[0], bucket.read_all()) == (0, expected)
+
+
+@pytest.mark.parametrize("bucket", ["gcs-versions", "gcs-soft-delete", "azure-soft-delete"], indirect=True)
+def test_state_whose_secrets_have_no_versions_is_incomplete(bucket: VersionedBucket, run: Run) -> None:
+    expected = create_with_outside_stores(bucket, ("secrets",))
+    delete_with_outside_stores(bucket)
+    for name in [name for name in expected if name.startswith("outside/")]:
+        bucket.expire(name)
+        del expected[name]
+
+    code, output = run("recover-state", "--yes")
+
+    assert (code, "restore-keys" in output) == (2, True)
+    assert (run("recover-state", "--yes", "--exclude=secrets/")[0], bucket.read_all()) == (0, expected)
+
+
+@on_dated
+def test_keys_from_before_a_move_to_outside_stores_stay_deleted(bucket: VersionedBucket, run: Run) -> None:
+    expected = create_with_outside_stores(bucket, ("secrets", "pki"))
+    for name in (f"{NAME}/{CA}", f"{NAME}/secrets/admin", f"{NAME}/instancegroup/gone"):
+        bucket.put(name, b"outdated")
+        bucket.delete(name)
+        bucket.wait(DAY)
+    delete_with_outside_stores(bucket)
 
     assert (run("recover-state", "--yes")[0], bucket.read_all()) == (0, expected)
 
 
+@pytest.mark.parametrize("bucket", ["azure-soft-delete"], indirect=True)
+@pytest.mark.parametrize("moved", [(), *MOVED_STORES], ids="+".join)
+def test_retry_completes_the_state_whichever_object_failed(
+    bucket: VersionedBucket, run: Run, moved: tuple[str, ...]
+) -> None:
+    """Azure forgets the deletion of each object that comes back, so the retry knows less than the first run."""
+    expected = create_with_outside_stores(bucket, moved)
+    delete_with_outside_stores(bucket)
+    deleted = deepcopy(bucket.bucket.earlier)
+    for name in expected:
+        bucket.bucket.objects = {}
+        bucket.bucket.earlier = deepcopy(deleted)
+        bucket.bucket.denied = {name}
+        assert run("recover-state", "--yes")[0] == 2, name
+        assert f"{NAME}/config" not in bucket.read_all()
+        bucket.bucket.denied = set()
+
+        assert (run("recover-state", "--yes")[0], bucket.read_all()) == (0, expected), name
+
+
 @pytest.mark.parametrize("bucket", ["gcs-soft-delete"], indirect=True)
-def test_hint_for_an_earlier_deletion_includes_its_outside_store(bucket: VersionedBucket, run: Run) -> None:
-    expected = create(bucket, secretStore=f"{bucket.url}/outside") | {"outside/admin": b"token"}
-    del expected[f"{NAME}/secrets/admin"], bucket.bucket.objects[f"{NAME}/secrets/admin"]
-    bucket.put("outside/admin", b"token")
-    bucket.wait(HOUR)
-    bucket.delete_tree("outside/")
-    bucket.wait(MOMENT)
-    delete(bucket)
-    create(bucket, "second", backup=LATER)
-    delete(bucket)
+def test_hint_for_an_earlier_deletion_includes_its_outside_stores(bucket: VersionedBucket, run: Run) -> None:
+    expected = create_with_outside_stores(bucket, ("secrets", "pki"))
+    delete_with_outside_stores(bucket)
+    create_with_outside_stores(bucket, ("secrets", "pki"), "second", backup=LATER)
+    delete_with_outside_stores(bucket)
     (at,) = re.findall(r"--at (\S+Z)", run("recover-state")[1].partition("another deletion")[2])
 
     assert (run("recover-state", "--yes", "--at", at)[0], bucket.read_all()) == (0, expected)

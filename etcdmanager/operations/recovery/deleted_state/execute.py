@@ -14,6 +14,7 @@ from agents.values.backup_layout import META
 from agents.values.object_versions import ObjectVersion
 from agents.waiting import retry
 from etcdmanager.operations.recovery.deleted_state._internal.layout import BACKUPS, CONFIG, get_stage
+from etcdmanager.operations.recovery.deleted_state._internal.selection import find_hidden_spec
 from etcdmanager.operations.recovery.deleted_state.plan import StatePlan, StateRequest, format_keys, plan_state_recovery
 
 _PARALLEL_COPIES = 16
@@ -43,15 +44,14 @@ def recover_state(request: StateRequest, plan: StatePlan, *, on_progress: Callab
         RefusedError: If another cluster has taken the name in the meantime.
     """
     copier = _Copier(on_progress)
-    # A soft-deleted spec is readable only after the first round, and may name more stores.
-    for _ in range(2):
-        pending = [v for v in plan.selection.wanted if v.key != CONFIG and v.key not in copier.failures]
-        if not pending or copier.is_blocked:
-            break
+    if (spec := find_hidden_spec(plan.selection)) is not None:
+        # The spec may name other stores, which change the deletion's start, so nothing else comes back before it.
+        copier.copy(plan, [spec])
+        plan = _raise_if_refused(plan_state_recovery(request))
+    pending = [version for version in plan.selection.wanted if version.key != CONFIG]
+    if pending and not copier.is_blocked:
         copier.copy(plan, pending)
-        plan = plan_state_recovery(request, deletion=plan.deletion)
-        if plan.refused is not None:
-            raise plan.refused
+        plan = _raise_if_refused(plan_state_recovery(request, deletion=plan.deletion))
     if plan.selection.wanted and not plan.missing and not copier.is_blocked:
         copier.copy(plan, [version for version in plan.selection.wanted if version.key not in copier.failures])
         plan = plan_state_recovery(request, deletion=plan.deletion)
@@ -61,6 +61,12 @@ def recover_state(request: StateRequest, plan: StatePlan, *, on_progress: Callab
     if plan.selection.wanted:
         problems.append(f"still deleted: {format_keys([version.key for version in plan.selection.wanted])}")
     return StateResult(recovered=copier.count, remaining=plan, problems=tuple(problems))
+
+
+def _raise_if_refused(plan: StatePlan) -> StatePlan:
+    if plan.refused is not None:
+        raise plan.refused
+    return plan
 
 
 @dataclass(slots=True)

@@ -20,8 +20,9 @@ from etcdmanager.operations.recovery.deleted_state._internal.deletions import (
     History,
     assume_deletion_times,
     choose_deletion,
-    extend_to_stores,
     find_deletions,
+    find_start_of_last_series,
+    include_first_steps,
 )
 from etcdmanager.operations.recovery.deleted_state._internal.directory import ClusterDirectory
 from etcdmanager.operations.recovery.deleted_state._internal.layout import (
@@ -29,20 +30,24 @@ from etcdmanager.operations.recovery.deleted_state._internal.layout import (
     CA_KEYS,
     COMPLETED_SPEC,
     CONFIG,
+    PKI,
+    SECRETS,
     is_key_material,
 )
 from etcdmanager.operations.recovery.deleted_state._internal.selection import (
     Selection,
     find_deleted_backup_files,
+    find_hidden_spec,
     find_missing_state,
     has_run,
+    lacks_secrets,
     list_backups,
     select_versions,
 )
 from etcdmanager.operations.target.store_urls import is_same_url
 
 #: The key prefix of each store that a spec can move, with its field in v1alpha2 and in v1alpha3's `configStore`.
-_MOVABLE_STORES = (("pki/", "keyStore", "keypairs"), ("secrets/", "secretStore", "secrets"))
+_MOVABLE_STORES = ((PKI, "keyStore", "keypairs"), (SECRETS, "secretStore", "secrets"))
 _MAX_LISTED_KEYS = 8
 
 
@@ -84,6 +89,8 @@ class StatePlan:
     #: The reasons why the state might differ from the deleted one.
     doubts: tuple[str, ...]
     refused: RefusedError | None
+    #: The prefixes of the stores that are not in the directory, and that a soft-deleted spec may locate elsewhere.
+    hidden_stores: tuple[str, ...] = ()
 
 
 def plan_state_recovery(request: StateRequest, *, deletion: Deletion | None = None) -> StatePlan:
@@ -109,9 +116,9 @@ def plan_state_recovery(request: StateRequest, *, deletion: Deletion | None = No
         directory = directory.mount(prefix, request.open_store(url))
         listed = {key: listed[key] for key in listed if not key.startswith(prefix)} | {**directory.read_history(prefix)}
         history, deletions, chosen = _locate_deletion(directory, listed, request.at, deletion)
-    # kops deletes these stores first. A soft-deleted spec hid them from an earlier plan, and from its hints for --at.
-    outside = {key: history[key] for key in history if key.startswith(tuple(moved))}
-    chosen = None if chosen is None else extend_to_stores(chosen, deletions, outside)
+    if moved and chosen is not None and deletion is None:
+        # kops deletes these stores first, and a soft-deleted spec hides them from the times that we suggest for --at.
+        chosen = include_first_steps(chosen, deletions)
 
     selection = Selection() if chosen is None else select_versions(history, chosen, deletions, request.excluded)
     keys = {*(key for key in history if history[key][-1].is_current), *(version.key for version in selection.wanted)}
@@ -122,16 +129,15 @@ def plan_state_recovery(request: StateRequest, *, deletion: Deletion | None = No
     others = tuple(other for other in deletions if chosen and not other.overlaps(chosen))
     if selection.wanted and others and request.at is None and not has_run(keys):
         doubts += ("the last deleted cluster was never started, so you may want to undo another deletion",)
+    hidden = () if spec else _find_hidden_stores(history, selection)
     problems = [
-        *_describe_missing(missing, history),
+        *_describe_missing([key for key in missing if not key.startswith(hidden)], history),
         *_describe_losses(selection),
         *_check_backup_stores(request, spec, keys),
+        *(() if request.etcd else _check_cluster_has_run(keys, history, deletions)),
     ]
-    if not request.etcd and not has_run(keys):
-        if has_run(history):
-            problems.append("this cluster has no keys, but a deleted one had; choose that deletion with --at")
-        elif not deletions:
-            problems.append("the bucket has no version of any key or backup; restore-keys can use a secondary store")
+    if SECRETS not in hidden and lacks_secrets(keys, request.excluded):
+        problems.append(_describe_missing_secrets(history, chosen))
     left = find_deleted_backup_files(history, keys, request.excluded)
     # With nothing else to undo, the operator is probably here for these, although they look like retention's work.
     is_idle = deletion is None and not selection.wanted
@@ -149,6 +155,7 @@ def plan_state_recovery(request: StateRequest, *, deletion: Deletion | None = No
         problems=tuple(problems),
         doubts=doubts,
         refused=_refuse(request, chosen, different, doubts),
+        hidden_stores=hidden,
     )
 
 
@@ -198,6 +205,12 @@ def _find_moved_stores(spec: Mapping[str, Any], base: str) -> Iterator[tuple[str
         url = spec.get(old_field) or (spec.get("configStore") or {}).get(field)
         if url and not _is_inside(url, base, spec):
             yield prefix, url
+
+
+def _find_hidden_stores(history: History, selection: Selection) -> tuple[str, ...]:
+    if find_hidden_spec(selection) is None:
+        return ()
+    return tuple(prefix for prefix, _, _ in _MOVABLE_STORES if not any(key.startswith(prefix) for key in history))
 
 
 def _is_inside(url: str, base: str, spec: Mapping[str, Any]) -> bool:
@@ -252,11 +265,27 @@ def _describe_missing(missing: Collection[str], history: History) -> Iterator[st
         yield f"the bucket has no version of {format_keys(gone)}; restore-keys can bring keys from a secondary store"
 
 
+def _describe_missing_secrets(history: History, deletion: Deletion | None) -> str:
+    versions = (version for key in history if key.startswith(SECRETS) for version in history[key])
+    at = find_start_of_last_series(versions, before=deletion.started_at if deletion else NEVER)
+    remedy = f"add --at {format_timestamp(at)}" if at else "restore-keys can bring them from a secondary store"
+    return f"the cluster has no secrets; {remedy}, or to do without them, add --exclude {SECRETS}"
+
+
 def _describe_losses(selection: Selection) -> Iterator[str]:
     if lost := [key for key in selection.lost if key.startswith(BACKUPS)]:
         yield f"the versions of these backup files have expired: {format_keys(lost)}; to do without them, use --exclude"
     if cut := [n.key for o, n in selection.rewritten if o.key.endswith(SNAPSHOT) and n.size_bytes < o.size_bytes]:
         yield f"these snapshots are smaller than the deleted ones; delete them and try again: {format_keys(cut)}"
+
+
+def _check_cluster_has_run(keys: Collection[str], history: History, deletions: Collection[Deletion]) -> Iterator[str]:
+    if has_run(keys):
+        return
+    if has_run(history):
+        yield "this cluster has no keys, but a deleted one had; choose that deletion with --at"
+    elif not deletions:
+        yield "the bucket has no version of any key or backup; restore-keys can use a secondary store"
 
 
 def _check_backup_stores(request: StateRequest, spec: Mapping[str, Any], keys: Collection[str]) -> Iterator[str]:

@@ -14,13 +14,14 @@ from datetime import UTC, datetime, timedelta
 from posixpath import dirname
 
 from agents.values.backup_layout import META
-from agents.values.object_versions import ObjectVersion
+from agents.values.object_versions import Availability, ObjectVersion
 from etcdmanager.operations.recovery.deleted_state._internal.layout import (
     ADDONS,
     BACKUPS,
     COMPLETED_SPEC,
     CONFIG,
     KOPS_ANCHORS,
+    SECRETS,
     find_backup_directories,
     is_control_anchor,
     is_deleted_first,
@@ -83,14 +84,19 @@ def choose_deletion(deletions: Sequence[Deletion], at: datetime | None) -> Delet
     return Deletion(started_at=at, ended_at=begun[0].ended_at if begun else NEVER)
 
 
-def extend_to_stores(deletion: Deletion, deletions: Sequence[Deletion], stores: History) -> Deletion:
-    """Return `deletion`, starting early enough to include its part in stores that were unknown when it was chosen.
+def include_first_steps(deletion: Deletion, deletions: Sequence[Deletion]) -> Deletion:
+    """Return `deletion` with the start of one of `deletions` that had only just begun at that time."""
+    earliest = deletion.started_at - _MAX_PAUSE
+    starts = [found.started_at for found in deletions if found.overlaps(deletion) and found.started_at >= earliest]
+    return replace(deletion, started_at=min([deletion.started_at, *starts]))
 
-    `deletions` were found with those stores. Their own start is unreliable once Azure has forgotten the undone parts.
-    """
-    same = [found for found in deletions if found.overlaps(deletion)]
-    ends = [_get_end(v) for versions in stores.values() for v in versions if any(found.includes(v) for found in same)]
-    return replace(deletion, started_at=min([deletion.started_at, *ends]))
+
+def find_start_of_last_series(versions: Iterable[ObjectVersion], *, before: datetime) -> datetime | None:
+    """Return when the last series of deletions before that time began, or None if no version can be brought back."""
+    ends = [_get_end(v) for v in versions if v.is_deleted and v.availability is not Availability.GONE]
+    earlier = [end for end in ends if end < before]
+    last = max(earlier, default=NEVER)
+    return min((end for end in earlier if last - end <= _MAX_PAUSE), default=None)
 
 
 def assume_deletion_times(history: History, creations: Sequence[datetime]) -> History:
@@ -126,8 +132,18 @@ def _find_early_keys(
         if is_key_material(version.key) and is_deleted_first(version.key):
             end = _get_end(version)
             until = min((_get_end(anchor) for anchor in anchors if _get_end(anchor) >= end), default=NEVER)
-            if not any(end < other.written_at <= until for other in (*specs, *history[version.key])):
+            is_updated = any(end < other.written_at <= until for other in (*specs, *history[version.key]))
+            if not is_updated and not _is_lone_secret(version, deleted, until):
                 yield version
+
+
+def _is_lone_secret(version: ObjectVersion, deleted: Sequence[ObjectVersion], next_anchor: datetime) -> bool:
+    """Return whether a secret was deleted alone, as by `kops delete secret`. A cluster's deletion removes them all."""
+    end = _get_end(version)
+    if not version.key.startswith(SECRETS) or next_anchor - end <= _MAX_PAUSE:
+        return False
+    others = (other for other in deleted if other.key.startswith(SECRETS) and other.key != version.key)
+    return not any(abs(_get_end(other) - end) <= _MAX_GAP for other in others)
 
 
 def _group(anchors: Iterable[ObjectVersion], history: History, deleted: Sequence[ObjectVersion]) -> list[Deletion]:

@@ -29,11 +29,13 @@ CA_KEYS = ("pki/private/kubernetes-ca/keyset.yaml", "pki/private/ca/keyset.yaml"
 SERVICE_ACCOUNT_KEY = "pki/private/service-account/keyset.yaml"
 BACKUPS = "backups/"
 ADDONS = "addons/"
+PKI = "pki/"
+SECRETS = "secrets/"
 _CHANNEL = "addons/bootstrap-channel.yaml"
 
 #: The objects that only the deletion of the whole cluster removes.
 KOPS_ANCHORS = frozenset({CONFIG, COMPLETED_SPEC, _CHANNEL, SERVICE_ACCOUNT_KEY, *CA_KEYS})
-#: The objects that kops deletes before the first anchor, and that no other kops command deletes.
+#: The objects that kops deletes before the first anchor, and that every applied cluster has.
 _DELETED_FIRST = re.compile(
     r"addons/.*|secrets/(admin|kube|kube-proxy|kubelet|system:.*)|pki/private/(apiserver-aggregator-ca|etcd-.*)/.*"
 )
@@ -63,7 +65,7 @@ def find_backup_directories(keys: Iterable[str]) -> set[str]:
 
 def is_key_material(key: str) -> bool:
     """Return whether an object is a private key or a secret."""
-    return key.startswith(("pki/private/", "secrets/"))
+    return key.startswith(("pki/private/", SECRETS))
 
 
 def get_stage(key: str) -> int:
@@ -74,16 +76,20 @@ def get_stage(key: str) -> int:
     - The CA is first, so that a later run cannot continue with another cluster of the same name.
     - The creation marker precedes etcd's spec, so that no manager forms an empty cluster.
     - A backup's metadata follows its snapshot and its pin, so that only whole backups are listed.
-    - The addons were deleted first. They are late because Azure forgets the time of a deletion that is undone.
+    - Azure forgets a deletion that is undone, so the objects that show the start of the deletion come back late. Those
+      are the addons, and the standard keys and secrets, which kops deletes even earlier from stores of their own.
     - `config` is last, because kops generates new keys for a cluster that has a `config` but no keys.
     """
+    is_early_key = is_key_material(key) and is_deleted_first(key)
     stages = (
         key in CA_KEYS,
-        is_key_material(key) or key.endswith(f"/{CREATED_KEY}"),
+        (is_key_material(key) and not is_early_key) or key.endswith(f"/{CREATED_KEY}"),
         False,
         key.endswith(f"/{META}"),
         key.endswith(f"/{SPEC_KEY}") or (key.startswith(ADDONS) and key != _CHANNEL),
         key == _CHANNEL,
+        is_early_key and key.startswith(PKI),
+        is_early_key,
         key == CONFIG,
     )
     return stages.index(True) if any(stages) else 2

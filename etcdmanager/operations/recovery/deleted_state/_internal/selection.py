@@ -18,6 +18,7 @@ from etcdmanager.operations.recovery.deleted_state._internal.layout import (
     CA_KEYS,
     COMPLETED_SPEC,
     CONFIG,
+    SECRETS,
     SERVICE_ACCOUNT_KEY,
     find_backup_directories,
 )
@@ -103,6 +104,18 @@ def find_missing_state(keys: Collection[str], spec: Mapping[str, Any]) -> Iterat
     members = (member for etcd in spec.get("etcdClusters") or () for member in etcd.get("etcdMembers") or ())
     required += sorted({f"instancegroup/{member['instanceGroup']}" for member in members if "instanceGroup" in member})
     return (key for key in required if key not in keys)
+
+
+def lacks_secrets(keys: Collection[str], excluded: Collection[str]) -> bool:
+    """Return whether an applied cluster has no secret, although kops creates nine (pkg/tokens/wellknown.go)."""
+    is_expected = COMPLETED_SPEC in keys and not _is_excluded(f"{SECRETS}admin", excluded)
+    return is_expected and not any(key.startswith(SECRETS) for key in keys)
+
+
+def find_hidden_spec(selection: Selection) -> ObjectVersion | None:
+    """Return the completed spec if it must be brought back before it can be read, and otherwise None."""
+    spec = next((version for version in selection.wanted if version.key == COMPLETED_SPEC), None)
+    return spec if spec is not None and spec.availability is Availability.SOFT_DELETED else None
 
 
 def has_run(keys: Collection[str]) -> bool:
