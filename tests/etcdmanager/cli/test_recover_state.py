@@ -346,10 +346,28 @@ def test_stores_outside_the_directory_come_back(bucket: VersionedBucket, run: Ru
 
 
 @on_dated
-@pytest.mark.parametrize("options", [(), ("--at=2h",)], ids=["last", "at"])
-def test_token_that_was_deleted_alone_does_not_start_the_deletion(
-    bucket: VersionedBucket, run: Run, options: tuple[str, ...]
+@pytest.mark.parametrize("moved", [(), ("secrets", "pki")], ids="+".join)
+def test_group_that_was_deleted_between_a_token_and_the_cluster_needs_consent(
+    bucket: VersionedBucket, run: Run, moved: tuple[str, ...]
 ) -> None:
+    """A deleted token cannot be told from an interrupted deletion, so the token comes back."""
+    expected = create_with_outside_stores(bucket, moved)
+    group = f"{NAME}/instancegroup/first"
+    for name in (f"{'outside' if moved else NAME}/secrets/admin", group):
+        bucket.delete(name)
+        bucket.wait(DAY)
+    del expected[group]
+    delete_with_outside_stores(bucket)
+
+    code, output = run("recover-state", "--yes")
+
+    assert (code, "on purpose: instancegroup/first" in output) == (4, True)
+    assert set(bucket.read_all()) <= {f"{NAME}/cluster-completed.spec"}
+    assert (run("recover-state", "--yes", "--exclude=instancegroup/first")[0], bucket.read_all()) == (0, expected)
+
+
+@on_dated
+def test_at_leaves_out_what_was_deleted_since_an_earlier_token(bucket: VersionedBucket, run: Run) -> None:
     expected = create_with_outside_stores(bucket, ("secrets", "pki"))
     for name in ("outside/secrets/system:monitoring", "outside/secrets/dockerconfig", f"{NAME}/instancegroup/first"):
         bucket.delete(name)
@@ -357,19 +375,20 @@ def test_token_that_was_deleted_alone_does_not_start_the_deletion(
         bucket.wait(DAY)
     delete_with_outside_stores(bucket)
 
-    assert (run("recover-state", "--yes", *options)[0], bucket.read_all()) == (0, expected)
-
-
-@on_dated
-def test_at_excludes_secrets_that_look_like_an_interrupted_deletion(bucket: VersionedBucket, run: Run) -> None:
-    expected = create_with_outside_stores(bucket, ("secrets",))
-    for name in ("outside/secrets/admin", "outside/secrets/dockerconfig"):
-        bucket.delete(name)
-        del expected[name]
-    bucket.wait(DAY)
-    delete_with_outside_stores(bucket)
-
     assert (run("recover-state", "--yes", "--at=2h")[0], bucket.read_all()) == (0, expected)
+
+
+@pytest.mark.parametrize("bucket", ["azure-soft-delete"], indirect=True)
+def test_recovery_of_only_the_spec_does_not_undo_an_older_deletion(bucket: VersionedBucket, run: Run) -> None:
+    create(bucket)
+    delete(bucket, NEW)
+    for file in FILES:
+        bucket.put(f"{NAME}/{LATER}/{file}", b"{}")
+    expected = bucket.read_all()
+    bucket.wait(HOUR)
+    delete(bucket, "cluster-completed.spec")
+
+    assert (run("recover-state", "--yes")[0], bucket.read_all()) == (0, expected)
 
 
 @on_dated
@@ -401,7 +420,7 @@ def test_state_whose_secrets_have_no_versions_is_incomplete(bucket: VersionedBuc
 @on_dated
 def test_keys_from_before_a_move_to_outside_stores_stay_deleted(bucket: VersionedBucket, run: Run) -> None:
     expected = create_with_outside_stores(bucket, ("secrets", "pki"))
-    for name in (f"{NAME}/{CA}", f"{NAME}/secrets/admin", f"{NAME}/instancegroup/gone"):
+    for name in (f"{NAME}/{CA}", f"{NAME}/secrets/admin"):
         bucket.put(name, b"outdated")
         bucket.delete(name)
         bucket.wait(DAY)
@@ -417,7 +436,7 @@ def test_retry_completes_the_state_whichever_object_failed(
 ) -> None:
     """Azure forgets the deletion of each object that comes back, so the retry knows less than the first run."""
     expected = create_with_outside_stores(bucket, moved)
-    delete_with_outside_stores(bucket)
+    delete_with_outside_stores(bucket, pause=HOUR)
     deleted = deepcopy(bucket.bucket.earlier)
     for name in expected:
         bucket.bucket.objects = {}

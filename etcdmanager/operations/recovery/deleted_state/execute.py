@@ -46,6 +46,7 @@ def recover_state(request: StateRequest, plan: StatePlan, *, on_progress: Callab
     copier = _Copier(on_progress)
     if (spec := find_hidden_spec(plan.selection)) is not None:
         # The spec may name other stores, which change the deletion's start, so nothing else comes back before it.
+        # `config` stays deleted, so the new plan finds the same deletion.
         copier.copy(plan, [spec])
         plan = _raise_if_refused(plan_state_recovery(request))
     pending = [version for version in plan.selection.wanted if version.key != CONFIG]

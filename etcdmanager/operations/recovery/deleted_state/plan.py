@@ -21,6 +21,7 @@ from etcdmanager.operations.recovery.deleted_state._internal.deletions import (
     assume_deletion_times,
     choose_deletion,
     find_deletions,
+    find_groups_deleted_earlier,
     find_start_of_last_series,
     include_first_steps,
 )
@@ -127,9 +128,9 @@ def plan_state_recovery(request: StateRequest, *, deletion: Deletion | None = No
     missing.update(() if request.etcd else find_missing_state(keys, spec))
     doubts = tuple(_describe_doubts(selection, listed, different, unknown)) if selection.wanted else ()
     others = tuple(other for other in deletions if chosen and not other.overlaps(chosen))
-    if selection.wanted and others and request.at is None and not has_run(keys):
-        doubts += ("the last deleted cluster was never started, so you may want to undo another deletion",)
-    hidden = () if spec else _find_hidden_stores(history, selection)
+    if selection.wanted and chosen is not None and request.at is None:
+        doubts += tuple(_describe_doubtful_choice(selection, history, keys, chosen, others))
+    hidden = _find_hidden_stores(history, selection)
     problems = [
         *_describe_missing([key for key in missing if not key.startswith(hidden)], history),
         *_describe_losses(selection),
@@ -253,6 +254,16 @@ def _describe_doubts(
         yield f"these objects were written after the deletion, and may be another cluster's: {format_keys(different)}"
     if unknown:
         yield f"these objects may be another cluster's, and their old versions are unreadable: {format_keys(unknown)}"
+
+
+def _describe_doubtful_choice(
+    selection: Selection, history: History, keys: Collection[str], chosen: Deletion, others: Collection[Deletion]
+) -> Iterator[str]:
+    """Yield the doubts about a deletion that the operator did not select with --at."""
+    if others and not has_run(keys):
+        yield "the last deleted cluster was never started, so you may want to undo another deletion"
+    if groups := find_groups_deleted_earlier(selection.wanted, history, chosen):
+        yield f"these instance groups were deleted before the cluster, probably on purpose: {format_keys(groups)}"
 
 
 def _describe_missing(missing: Collection[str], history: History) -> Iterator[str]:

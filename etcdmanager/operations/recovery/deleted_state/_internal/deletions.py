@@ -20,8 +20,8 @@ from etcdmanager.operations.recovery.deleted_state._internal.layout import (
     BACKUPS,
     COMPLETED_SPEC,
     CONFIG,
+    INSTANCE_GROUPS,
     KOPS_ANCHORS,
-    SECRETS,
     find_backup_directories,
     is_control_anchor,
     is_deleted_first,
@@ -99,6 +99,15 @@ def find_start_of_last_series(versions: Iterable[ObjectVersion], *, before: date
     return min((end for end in earlier if last - end <= _MAX_PAUSE), default=None)
 
 
+def find_groups_deleted_earlier(versions: Iterable[ObjectVersion], history: History, deletion: Deletion) -> list[str]:
+    """Return the instance groups among `versions` that were deleted before `config`, although kops deletes them later.
+
+    A deletion includes such a group if a token that was deleted on purpose appears to be its start.
+    """
+    config_end = min((_get_end(v) for v in history.get(CONFIG, ()) if deletion.includes(v)), default=NEVER)
+    return [v.key for v in versions if v.key.startswith(INSTANCE_GROUPS) and config_end - _get_end(v) > _MAX_PAUSE]
+
+
 def assume_deletion_times(history: History, creations: Sequence[datetime]) -> History:
     """Date the deletions that Azure does not record, just after the last write of the cluster that they belong to.
 
@@ -132,18 +141,8 @@ def _find_early_keys(
         if is_key_material(version.key) and is_deleted_first(version.key):
             end = _get_end(version)
             until = min((_get_end(anchor) for anchor in anchors if _get_end(anchor) >= end), default=NEVER)
-            is_updated = any(end < other.written_at <= until for other in (*specs, *history[version.key]))
-            if not is_updated and not _is_lone_secret(version, deleted, until):
+            if not any(end < other.written_at <= until for other in (*specs, *history[version.key])):
                 yield version
-
-
-def _is_lone_secret(version: ObjectVersion, deleted: Sequence[ObjectVersion], next_anchor: datetime) -> bool:
-    """Return whether a secret was deleted alone, as by `kops delete secret`. A cluster's deletion removes them all."""
-    end = _get_end(version)
-    if not version.key.startswith(SECRETS) or next_anchor - end <= _MAX_PAUSE:
-        return False
-    others = (other for other in deleted if other.key.startswith(SECRETS) and other.key != version.key)
-    return not any(abs(_get_end(other) - end) <= _MAX_GAP for other in others)
 
 
 def _group(anchors: Iterable[ObjectVersion], history: History, deleted: Sequence[ObjectVersion]) -> list[Deletion]:

@@ -113,9 +113,9 @@ def lacks_secrets(keys: Collection[str], excluded: Collection[str]) -> bool:
 
 
 def find_hidden_spec(selection: Selection) -> ObjectVersion | None:
-    """Return the completed spec if it must be brought back before it can be read, and otherwise None."""
-    spec = next((version for version in selection.wanted if version.key == COMPLETED_SPEC), None)
-    return spec if spec is not None and spec.availability is Availability.SOFT_DELETED else None
+    """Return the completed spec if both it and `config` cannot be read before they are brought back, or else None."""
+    hidden = {v.key: v for v in selection.wanted if v.availability is Availability.SOFT_DELETED}
+    return hidden.get(COMPLETED_SPEC) if CONFIG in hidden else None
 
 
 def has_run(keys: Collection[str]) -> bool:
