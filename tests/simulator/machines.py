@@ -907,6 +907,9 @@ class SimulatedEtcdClient:
             if row is None:
                 raise NotFoundError("member not found", code="etcd-member-not-found")
             self._world.invariants.check_member_removal(self._me, etcd, row, group)
+            if row.name == self._peer:
+                # A real etcd stops when it applies its own removal, and may fail the request with "server stopped".
+                self._world.invariants.record_violation(f"a member was asked to remove itself: {row.name}")
             voters = [r for r in etcd.rows.values() if not r.is_learner]
             active = sum(1 for r in voters if r.name in group)
             if (

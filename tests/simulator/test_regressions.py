@@ -16,6 +16,9 @@ from tests.simulator.scenario import LEADER, FaultScenario, ScenarioEvent, apply
 pytestmark = pytest.mark.extended
 
 REGRESSION_SCENARIOS = {
+    "raft leader is not asked to remove itself": FaultScenario(
+        seed=116, machines="abcde", spare="x", events=(ScenarioEvent(90, "replace", LEADER),)
+    ),
     "wiped founding member is not started again while the member list is unknown": FaultScenario(
         seed=3754,
         machines="abc",

@@ -253,8 +253,13 @@ class ActionExecutor:
         )
         if removed is not None:
             await self._calls.move_leadership_off_peer(order, removed)
+        staying = [p for p in order.view.serving_peers if p is not removed]
+        recipient = order.select_serving_peer()
+        if recipient is removed and staying:
+            # etcd stops when it applies its own removal, so it may fail the request although the member is gone.
+            recipient = staying[0]
         try:
-            await self._calls.get_etcd_client(order.select_serving_peer()).remove(
+            await self._calls.get_etcd_client(recipient).remove(
                 action.member_id, deadline=order.authority.limit_deadline(SHORT_TIMEOUT)
             )
         except NotFoundError:
@@ -263,7 +268,7 @@ class ActionExecutor:
             maintenance = order.memory.maintenance
             order.memory.maintenance = replace(maintenance, removed_for=maintenance.removed_for | {action.request})
         try:
-            await self._make_removal_durable(order, [p for p in order.view.serving_peers if p is not removed])
+            await self._make_removal_durable(order, staying)
         except AgentError as error:
             log.warning(
                 "the removal of member %x may not survive a power failure until etcd commits another write: %s",
