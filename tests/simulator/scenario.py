@@ -418,12 +418,16 @@ async def _wait_for_healing(world: SimulatedCluster) -> list[Wait | Notice] | No
     """Run until the cluster is healed and return None, or until it stalls and return the leader's notices."""
     end = world.loop.time() + HEALS_WITHIN
     notices = list[Wait | Notice]()
+    queued = len(world.control.observe().open_commands)
     since = world.loop.time()
     while not world.broken and world.loop.time() < min(end, since + STALLED_AFTER):
         await world.run_for(30, hurry=5)
         if _is_healed(world):
             return None
         if notices != (notices := await _collect_notices(world)):
+            since = world.loop.time()
+        # Several slow restores in a row have no notices, but each one that ends is progress.
+        if queued > (queued := len(world.control.observe().open_commands)):
             since = world.loop.time()
     return await _collect_notices(world)
 
