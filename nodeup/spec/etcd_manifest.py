@@ -23,7 +23,7 @@ _TRUNCATED_HINT = (
     "regenerate the file with the command that created it (kops toolbox enroll on bare metal, "
     "otherwise kops update cluster --yes)"
 )
-_BINARY_PATH = re.compile(r"/opt/etcd-v(\d+\.\d+\.\d+)(?:/etcd)?")
+_BINARY_PATH = re.compile(r"/opt/etcd-v(\d{1,9}\.\d{1,9}\.\d{1,9})(?:/etcd)?")
 #: If the manifest runs etcd-manager through `sh -c`, its command line is between these two strings. kops does not quote
 #: any of the arguments.
 _EXEC = " exec "

@@ -119,3 +119,9 @@ def test_complete_manifest_without_status_is_accepted() -> None:
 def test_later_environment_variable_without_a_value_unsets_an_earlier_one() -> None:
     manifest = MANIFEST.replace(b"    volumeMounts:", b"    - {name: AWS_REGION}\n    volumeMounts:")
     assert read_etcd_manifest(manifest, where="m").environment == {}
+
+
+def test_path_with_a_number_that_is_too_long_is_not_an_etcd_version() -> None:
+    manifest = read_etcd_manifest(OLDER.replace(b"v3.5.9,", b"v3.5." + b"9" * 5000 + b","), where="main.yaml")
+
+    assert manifest.images[1].versions == ("3.5.0", "3.5.13")
