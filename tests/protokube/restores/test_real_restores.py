@@ -63,6 +63,7 @@ def test_discarded_node_keeps_labels_and_renewal_and_deleted_node_does_not(tmp_p
             wait_until(lambda: signer.stat(f"{STATE}/nodes.json"))
             cluster.api.delete(f"{NODES_PATH}/deleted")
             wait_until(lambda: not read_state(machines["deleted"].host).get("uid"))
+            wait_for_recorded_deletion(cluster, signer, uids["deleted"])
 
         options = (f"--data-dir={tmp_path}/after/data", "--bump-revision=1000000000", "--mark-compacted")
         host(tools / "etcdutl", "snapshot", "restore", snapshot, *options)
@@ -101,6 +102,17 @@ def running_cluster(directory: Path) -> Iterator[tuple[Cluster, str]]:
 
 def read_state(machine: FakeHost) -> dict[str, object]:
     return json.loads(machine.read(f"{STATE}/node.json"))
+
+
+def wait_for_recorded_deletion(cluster: Cluster, signer: FakeHost, uid: str) -> None:
+    """Wait until the signer has seen a Node's deletion. Otherwise it would take the Node for a discarded one."""
+
+    def is_recorded() -> bool:
+        # The signer saves its inventory only when an event arrives.
+        cluster.annotate("control-plane", "checked", datetime.now(UTC).isoformat())
+        return uid in json.loads(signer.read(f"{STATE}/nodes.json")).get("deleted", ())
+
+    wait_until(is_recorded)
 
 
 def request_renewal(machine: FakeHost, name: str, uid: str) -> None:
