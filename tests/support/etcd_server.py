@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-import socket
 import subprocess
 import time
 from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass
+from http import HTTPStatus
+from http.client import HTTPConnection
 from pathlib import Path
 
 from etcdmanager.etcd.client import EtcdClient
@@ -36,7 +37,10 @@ def running_etcd(
     arguments: tuple[str, ...] = (),
     environment: Mapping[str, str] | None = None,
 ) -> Iterator[RunningEtcd]:
-    """Run etcd with its data in `directory`/data. Skip the test if the binaries are missing."""
+    """Run etcd with its data in `directory`/data, and wait until it serves clients.
+
+    Skip the test if the binaries are missing.
+    """
     binaries = etcd_binaries(version)
     client, peer = (f"http://127.0.0.1:{free_port()}" for _ in range(2))
     data = directory / "data"
@@ -58,7 +62,7 @@ def running_etcd(
         env={"PATH": "/usr/bin:/bin", **get_go_settings(), **(environment or {})},
     )
     try:
-        _await_port(int(client.rpartition(":")[2]), process)
+        _wait_until_serving(int(client.rpartition(":")[2]), process)
         yield RunningEtcd(url=client, data_dir=data, binaries=binaries, process=process)
     finally:
         process.kill()
@@ -66,15 +70,18 @@ def running_etcd(
         log.close()
 
 
-def _await_port(port: int, process: subprocess.Popen[bytes]) -> None:
+def _wait_until_serving(port: int, process: subprocess.Popen[bytes]) -> None:
+    """Wait for a response on the client port. etcd opens the port before it has created its data directory."""
     deadline = time.monotonic() + 60
     while time.monotonic() < deadline:
         assert process.poll() is None, "etcd exited unexpectedly; see etcd.log"
-        with socket.socket() as probe:
-            if probe.connect_ex(("127.0.0.1", port)) == 0:
+        with suppress(OSError), closing(HTTPConnection("127.0.0.1", port, timeout=5)) as connection:
+            # Unlike /health, this route also succeeds if the data has an alarm.
+            connection.request("GET", "/version")
+            if connection.getresponse().status == HTTPStatus.OK:
                 return
         time.sleep(0.05)
-    msg = f"etcd is not listening on port {port} after 60 s"
+    msg = f"etcd does not respond on port {port} after 60 s"
     raise AssertionError(msg)
 
 

@@ -134,11 +134,8 @@ def test_cleanly_stopped_member_is_copied_only_if_its_database_lacks_a_write(
 
 @pytest.mark.etcd
 def test_backup_from_data_directory_is_refused_while_etcd_is_running(tmp_path: Path) -> None:
-    with running_etcd(tmp_path) as etcd:
-        # etcd listens before it has created its data directory.
-        asyncio.run(run_child([f"{etcd.binaries}/etcdctl", "--endpoints", etcd.url, "put", "key", "value"]))
-        with pytest.raises(RefusedError, match="an etcd is running in"):
-            salvage_and_count_keys(etcd, "3.5.16", tmp_path)
+    with running_etcd(tmp_path) as etcd, pytest.raises(RefusedError, match="an etcd is running in"):
+        salvage_and_count_keys(etcd, "3.5.16", tmp_path)
 
 
 @pytest.mark.etcd

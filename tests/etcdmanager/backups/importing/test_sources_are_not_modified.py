@@ -27,7 +27,6 @@ from etcdmanager.upstream_cli import etcd_dump
 from tests.support.data_directories import KEYS, VERSION, add_backup_options, make_stopped_etcd_data_dir
 from tests.support.etcd_binaries import etcd_binaries
 from tests.support.etcd_server import running_etcd
-from tests.support.recorded_cluster import wait_until
 from tests.support.snapshot import sample_backups
 
 
@@ -161,8 +160,6 @@ def test_import_from_leftover_scratch_directory_is_refused_and_deletes_nothing(d
 @pytest.mark.etcd
 def test_backup_of_member_without_quorum_does_not_modify_symlinked_wal(tmp_path: Path) -> None:
     with running_etcd(tmp_path, version=VERSION) as etcd:
-        # etcd opens its port before it creates the WAL.
-        wait_until((etcd.data_dir / "member/wal").exists)
         # Use a complete copy of the WAL, because etcd may append to the live WAL at any time.
         linked = tmp_path / "source/data/member"
         linked.mkdir(parents=True)
