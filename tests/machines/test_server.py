@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import threading
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
@@ -52,12 +53,18 @@ def test_worker_is_undisturbed_by_restarts_of_networkd_and_by_library_updates(ex
 
 @contextmanager
 def redirect_kubelet_when_networkd_restarts(worker: Worker) -> Iterator[None]:
-    """Make the download of the kubelet look up a name while resolved has no DNS server."""
+    """Make the download of the kubelet look up a name while resolved has no DNS server.
+
+    Only the first request is delayed. A retry would wait for the next restart, and could outlast nodeup's wait for DNS.
+    """
+    was_delayed = threading.Event()
 
     def redirect(request: Request) -> FakeResponse:
-        worker.holds(
-            "timeout 20 sh -c 'while grep -q ^nameserver /run/systemd/resolve/resolv.conf; do sleep .02; done'"
-        )
+        if not was_delayed.is_set():
+            was_delayed.set()
+            worker.holds(
+                "timeout 20 sh -c 'while grep -q ^nameserver /run/systemd/resolve/resolv.conf; do sleep .02; done'"
+            )
         return FakeResponse(status=302, headers={"Location": f"http://{MIRROR}:{WEB_PORT}{request.path}"})
 
     with ExitStack() as servers:
