@@ -23,7 +23,7 @@ WRITER = r"  (–|kube[\w-]+)$"
 #: Only a slow undelete prints its steps, which start in lower case.
 UNDELETE_PROGRESS = "^(?!create )[a-z]"
 #: The cells of a timeline, its ages and its legend depend on the timing.
-TIMELINE_MARKS = r"(?<=backups)  .*|(?<=^restorable)  .*|^ +\d.* ago .*|^[<=/] .*"
+TIMELINE_MARKS = r"(?:(?<=backup)|(?<=backups))  .*|(?<=^restorable)  .*|^ +\d.* ago .*|^[<=/] .*"
 NAMESPACE_IS_GONE = r"deleted .* namespace/shop"
 
 
