@@ -318,7 +318,8 @@ def test_running_cluster_is_unaffected_if_store_is_emptied(tmp_path: Path) -> No
             await group.until_written("etcd-a", b"key", b"value")
             await wait_until(lambda: group.control.is_created() and bool(group.backups.list()), group)
             pids = [group.managers[name].etcd_pid() for name in group.names]
-            shutil.rmtree(tmp_path / "store/backups/etcd/main")
+            # A recursive deletion fails if the leader writes a file at the same time.
+            (tmp_path / "store/backups/etcd/main").rename(tmp_path / "deleted")
             await wait_until(
                 lambda: group.control.is_created() and has_wait_reason(group, "no-cluster-spec"), group, within=60
             )

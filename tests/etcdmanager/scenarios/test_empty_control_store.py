@@ -34,7 +34,7 @@ def test_deleted_cluster_created_marker_file_is_rewritten_despite_simultaneous_f
             before = capture_footprint(group)
             identity = await read_cluster_id(group, "etcd-a")
             for backup in group.backups.list():
-                shutil.rmtree(store_path(group, backup.text))
+                store_path(group, backup.text).rename(tmp_path / backup.text)
             group.store.delete("control/etcd-cluster-created")
             first = group.leader()
             group.managers[first].process.send_signal(signal.SIGTERM)
