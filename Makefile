@@ -59,7 +59,7 @@ ci: require-root  ## run what CI runs: lint, the quick tests, real etcd and Kube
 	.ci/run
 
 RUN_STEPS = $(PYTHON) -m tests.suites.release_check $(if $(SEED),--seed=$(SEED)) $(if $(ONLY),--only="$(ONLY)")
-release-check: require-peers require-root $(VENV) $(ETCD)  ## run CI, two clusters of the real kops and new random samples; resumes (needs root and kops)
+release-check: require-upstream require-root $(VENV) $(ETCD)  ## run CI, two clusters of the real kops, new random samples and a shard of test-long; resumes (needs root and kops)
 	$(RUN_STEPS)
 
 test-long: require-upstream require-root $(VENV) $(ETCD)  ## run all other tests, or one shard such as SHARD=2/8; resumes (needs root and kops)
@@ -209,7 +209,7 @@ require = test -z "$(missing)" || { echo "make: set these to existing paths (doc
 require_programs = for name in $(1); do \
 	test -x "$(KOPS_PROGRAMS)/$$name" || { echo "make: $$name is missing from KOPS_PROGRAMS" >&2; exit 3; }; done
 
-.PHONY: require-root require-corpus require-kops require-peers require-upstream
+.PHONY: require-root require-corpus require-kops require-upstream
 require-root:
 	@test "$$(id -u)" = 0 || { echo "make $(MAKECMDGOALS): must be run as root" >&2; exit 3; }
 
@@ -219,10 +219,6 @@ require-kops:
 
 require-corpus:
 	@test -n "$(CORPUS)" || { echo "make conformance: $(NO_CORPUS)" >&2; exit 3; }
-
-require-peers:
-	@$(call require,KOPS KOPS_PROGRAMS GO_ETCD_MANAGER)
-	@$(call require_programs,$(KOPS_IMAGE_PROGRAMS) nodeup)
 
 require-upstream:
 	@$(call require,KOPS KOPS_PROGRAMS KOPS_REPOSITORY GO_ETCD_MANAGER GO_ETCD_MANAGER_CTL)

@@ -7,11 +7,12 @@ import shlex
 import subprocess
 import sys
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 from tests.suites import pythons
 from tests.suites.table import SUITES
+from tests.support.released import RELEASES
 
 ROOT = Path(__file__).resolve().parents[2]
 #: In a command, this stands for the seed of the run.
@@ -26,6 +27,8 @@ RELEASE_FILES = {
         "tests/etcdmanager/workloads/test_patroni.py",
     ),
 }
+#: Each release check takes one of this many shards of the long run.
+SHARDS = 8
 #: The files of this suite run in parallel, as one step. In the other suites, each file is a step.
 _PARALLEL_SUITE = "slow"
 #: `make soak` runs this file for longer, and with more kinds of faults.
@@ -46,7 +49,7 @@ class Step:
 
 
 def list_release_steps() -> Iterator[Step]:
-    """Yield two clusters of the real kops, new samples of everything that is random, and CI.
+    """Yield two clusters of the real kops, new samples of everything that is random, a shard of the long run, and CI.
 
     A fix to the shipped code repeats every step, so those that CI does not run for each push come first.
     """
@@ -59,6 +62,7 @@ def list_release_steps() -> Iterator[Step]:
     yield _build_simulation_step(1_000)
     yield _build_crash_step("crash-matrix sample", "--sample=3")
     yield Step(name="fuzz", command=(*_MAKE, "fuzz"), sources=("tests/parsers/fuzz.py",))
+    yield from select_shard_in_turn(list(list_long_steps()), releases=len(RELEASES))
     # KOPS_PROGRAMS would change the images and addons of CI's clusters.
     yield Step(name="ci", command=("env", "--unset=KOPS_PROGRAMS", ".ci/run"))
 
@@ -76,6 +80,12 @@ def list_long_steps() -> Iterator[Step]:
     yield _build_pytest_step("test-generated", "tests/simulator")
     yield _build_simulation_step(10_000)
     yield from (_build_crash_step(f"crash-matrix {scenario}", scenario) for scenario in STAGES)
+
+
+def select_shard_in_turn(steps: Sequence[Step], *, releases: int) -> list[Step]:
+    """Return the shard for the release that follows this many others. The names show the shard."""
+    index = releases % SHARDS
+    return [replace(step, name=f"shard {index + 1}/{SHARDS}: {step.name}") for step in steps[index::SHARDS]]
 
 
 def _list_suite_steps(suite: str, files: Sequence[str]) -> Iterator[Step]:

@@ -13,7 +13,7 @@ from parts import PYTHON_MINOR
 from tests.suites import pythons
 from tests.suites.inputs import SourceTree
 from tests.suites.release_check import ReleaseCheck, parse_shard
-from tests.suites.steps import RELEASE_FILES, ROOT, SEED, Step
+from tests.suites.steps import RELEASE_FILES, ROOT, SEED, SHARDS, Step, select_shard_in_turn
 from tests.suites.table import SUITES
 
 
@@ -135,6 +135,15 @@ def test_shards_have_every_step_once() -> None:
     steps = range(20)
 
     assert sorted(step for number in range(1, 9) for step in steps[parse_shard(f"{number}/8")]) == list(steps)
+
+
+def test_consecutive_releases_take_every_step_of_the_long_run_once() -> None:
+    steps = [Step(name=f"step {number}", command=(str(number),)) for number in range(20)]
+
+    shards = [select_shard_in_turn(steps, releases=count) for count in range(7, 7 + SHARDS)]
+
+    assert sorted(step.command for shard in shards for step in shard) == sorted(step.command for step in steps)
+    assert [step.name for step in shards[0]] == [f"shard 8/8: {step.name}" for step in steps[parse_shard("8/8")]]
 
 
 @pytest.mark.parametrize("text", ["0/8", "9/8", "3", "1/0"])
