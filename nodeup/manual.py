@@ -191,7 +191,7 @@ EXAMPLES: Mapping[str, str] = MappingProxyType(
         nodeup rollout --soak 10m --ignore-budget kube-system/kube-dns
 
         # Preview the installation of another release of the agents, and verify its signature
-        nodeup rollout --agents https://releases.example.com/node-agents/0.7.0 --public-key release.pub
+        nodeup rollout --agents https://releases.example.com/node-agents/0.8.0 --public-key release.pub
         """,
         "rollout status": """
         # Show the progress, or why the rollout stopped
