@@ -34,9 +34,9 @@ def running_cluster(directory: Path, report: DemoReport) -> Iterator[None]:
             step.facts.append("three etcd-managers, an API server and a controller manager")
         with report.step("create the shop") as step:
             _run("kubectl", "apply", "--validate=false", "--filename", _EXAMPLES / "playground_kit/shop.yaml")
-            _wait_for(
-                cluster, "the history to begin", "etcd-manager", "get", "/registry/namespaces/shop", "--keys-only"
-            )
+            # The controller manager creates the pods last, so their history also has the rest of the shop.
+            _wait_for(cluster, "the shop's pods", "kubectl", "--namespace=shop", "get", "pods", "--output=name")
+            _wait_for(cluster, "their history", "etcd-manager", "get", "/registry/pods/shop", "--prefix", "--keys-only")
             step.facts.append("namespace shop")
         yield
     finally:

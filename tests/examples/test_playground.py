@@ -20,13 +20,13 @@ from tests.kubernetes.programs import kubernetes_programs
 from tests.machines.harness.shell import eventually
 from tests.support.transcripts import ROOT, check_transcript, elide, find_stale_lines
 
-pytestmark = [pytest.mark.slow, pytest.mark.kubernetes, pytest.mark.transcript, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.kubernetes, pytest.mark.transcript, pytest.mark.timeout(900)]
 
 RECORDING = ROOT / "docs/images/playground.svg"
 CLUSTER = "demo.example.com"
 PROMPT = "playground$ "
-#: The playground's directory, and the names that contain a hash or a random suffix.
-VARIES = (r"node-agents-playground-\w+", r"web-\w+(-\w+)?", r"main--\d")
+#: The playground's directory, the writes in flight at a power cut, and the names with a hash or a random suffix.
+VARIES = (r"node-agents-playground-\w+", r"(?<=any writes after revision )[^;]+", r"web-\w+(-\w+)?", r"main--\d")
 PROGRESS = ("^brought back", "^Left to their", " INFO ", "▸", "waiting", "^Kubernetes, read from")
 
 
@@ -94,7 +94,7 @@ def terminal(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Terminal]:
 
 def show(output: str) -> str:
     """Return the output without its temporary path, and without the lines that depend on timing."""
-    return elide(re.sub(r"/tmp/(\S*/)?node-agents-playground-\w+", "/tmp/playground", output), *PROGRESS)
+    return elide(re.sub(r"/(tmp|dev/shm)/(\S*/)?node-agents-playground-\w+", "/tmp/playground", output), *PROGRESS)
 
 
 def check_steps(name: str, steps: list[tuple[str, str]]) -> None:
