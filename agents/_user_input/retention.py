@@ -76,8 +76,7 @@ def parse_retention(text: str, *, where: str) -> timedelta:
 def read_retention_option(text: str, *, where: str, interval: timedelta) -> tuple[timedelta, str]:
     """Return the period for a command, and a warning or "". Raise SpecError if the period is invalid.
 
-    Minutes that may mean months count as months, so that only what both readings expire is deleted. 0 means no time,
-    as in the options of restic and borg.
+    Minutes that may mean months count as months, so that only what both readings expire is deleted. 0 means no time.
     """
     period = parse_retention(text, where=where)
     if not period:

@@ -9,9 +9,10 @@ import argparse
 import logging
 import sys
 from collections.abc import Mapping, Sequence
+from dataclasses import replace
 from datetime import timedelta
 
-from agents._user_input.retention import DAY, HOUR, find_doubt, read_retention_option
+from agents._user_input.retention import DAY, HOUR, parse_retention, read_retention_option
 from agents.cli.confirm import (
     CommandPlan,
     ConfirmationMode,
@@ -52,11 +53,11 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     hourly = _read_period(arguments.hourly, "--hourly", HOUR)
     daily = _read_period(arguments.daily, "--daily", DAY)
     target = resolve_target(arguments, arguments.etcd)
-    configured = read_cluster_retention(target)
-    if hourly and find_doubt(arguments.hourly, interval=HOUR):
-        # The longer reading must not make a valid pair of options invalid.
-        hourly = min(hourly, choose_retention(configured, hourly=timedelta(), daily=daily).policy.daily)
-    retention = choose_retention(configured, hourly=hourly, daily=daily)
+    # The options are checked as they were typed, because the longer reading must not make a valid pair invalid.
+    typed = parse_retention(arguments.hourly, where="--hourly") if arguments.hourly else None
+    retention = choose_retention(read_cluster_retention(target), hourly=typed, daily=daily)
+    if hourly is not None:
+        retention = replace(retention, policy=replace(retention.policy, hourly=hourly))
     backups = target.backups
     if not backups.list():
         require_cluster(target.store)  # Report a mistyped store URL as an error instead of printing an empty list.

@@ -25,6 +25,8 @@ def kops(*, store="", **manager):
         (LEADER | kops(), "", "30d (from the leader's report", 2),
         (LEADER, "--daily 10d", "30d (from the leader's report", 2),
         (LEADER, "--hourly 2d", "2d (from --hourly", 3),
+        (LEADER, "--hourly 6m", "180d (from --hourly", 0),
+        (LEADER, "--hourly 6m --daily 1d", "180d (from --hourly", 0),
         ({REPORT: OLD_REPORT} | kops(), "", "7d (from the kops state store", 3),
         (kops(env=HOURLY), "", "30d (from the kops state store", 2),
         (kops() | {"manifests/etcd/main-a.yaml": {"spec": {"containers": [{"env": HOURLY}]}}}, "", "30d (from the", 1),
@@ -48,3 +50,9 @@ def test_plan_applies_and_names_the_clusters_retention(tmp_path, capsys, files, 
     out = capsys.readouterr().out
     assert f"Hourly backups are kept for {hourly}" in out
     assert out.count("\n- ") == expired
+
+
+@pytest.mark.parametrize("options", ["--hourly 6m --daily 0", "--hourly 30m --daily 10min"])
+def test_options_that_no_reading_puts_in_order_are_refused(tmp_path, capsys, options):
+    assert run_command_line(["prune", "--backup-store", LocalStore(tmp_path).url, *options.split()]) == 3
+    assert "must not be longer than daily retention" in capsys.readouterr().err

@@ -78,5 +78,5 @@ def _require_ordered(retention: RetentionPolicy, hourly: timedelta | None, daily
 
 
 def _format_period(period: timedelta) -> str:
-    """Format a period so that the options accept it. They refuse 6m, which may mean months."""
+    """Format a period so that the options read it in the same way. They read 6m as months."""
     return "100y" if period == KEEP_ALL_PERIOD else re.sub(r"m$", "min", format_age(period))
