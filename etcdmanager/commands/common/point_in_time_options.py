@@ -26,7 +26,10 @@ def add_point_in_time_options(parser: argparse.ArgumentParser) -> None:
     point.add_argument(
         "--before",
         metavar="REVISION|TIME",
-        help="like --at, but use the data from just before a revision or time that `etcd-manager log` printed",
+        help=(
+            "like --at, but use the data from just before a revision or time that `etcd-manager log` printed; a "
+            "backup's name stands for the time in it"
+        ),
     )
     parser.add_argument(
         "--nearest",

@@ -126,9 +126,15 @@ def create_point_in_time_backup(
 ) -> str:
     """Create a backup of the point that --at selects and return its name, without restoring it.
 
-    This raises the same errors as `plan_point_in_time_restore`.
+    If --at names a backup that belongs to no recorded history, that backup is pinned and returned instead. This raises
+    the same errors as `plan_point_in_time_restore`.
     """
+    from etcdmanager.stored.deltas._typed_points.backup_points import find_backup_point
+
     backups = target.backups
+    if (name := get_backup_name(request.at)) and find_backup_point(backups, name) is None:
+        backups.pin(name, until=None)
+        return name
     if is_latest_full_backup(backups, request.at, on_warning=on_warning):
         newest = backups.resolve("latest", backups.list()).text
         raise NotFoundError(

@@ -12,6 +12,7 @@ from agents.exit_codes import ExitCode
 from agents.stores.local import LocalStore
 from etcdmanager.cli import run_command_line
 from etcdmanager.config.spec import ClusterSpec
+from etcdmanager.stored.backups.storage.store import BackupStore
 from etcdmanager.stored.control.store import ControlStore
 from tests.support.etcd_binaries import etcd_binaries
 from tests.support.recorded_cluster import recorded_etcd
@@ -90,8 +91,18 @@ def test_backup_at_a_name_has_the_content_of_that_backup(run) -> None:
     assert run(f"diff NAME {copy}")[0] == ExitCode.OK
 
 
+def test_backup_at_the_name_of_a_backup_without_history_is_that_backup_and_is_pinned(run, recorded, tmp_path) -> None:
+    assert run(f"copy-backups --only NAME --to file://{tmp_path}")[0] == ExitCode.OK
+    copied = BackupStore(LocalStore(tmp_path))
+    ControlStore(copied.store).write_spec(ClusterSpec(member_count=1, etcd_version="3.5.16"))
+
+    assert run_command_line(["backup-now", "--at", recorded.name, "--backup-store", copied.url]) == ExitCode.OK
+
+    assert [(listed.text, listed.kept) for listed in copied.list()] == [(recorded.name, True)]
+
+
 @pytest.mark.parametrize(
-    "line", ["restore-backup --plan --at", "get app/inside --at", "log --since", "history --since"]
+    "line", ["restore-backup --plan --at", "backup-now --at", "get app/inside --at", "log --since", "history --since"]
 )
 def test_name_of_a_missing_backup_is_not_read_as_a_time(run, line: str) -> None:
     assert run(f"{line} NAME9")[0] == ExitCode.NOT_FOUND
