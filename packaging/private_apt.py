@@ -42,13 +42,13 @@ def os_release() -> dict[str, str]:
     return {key: value.strip('"') for key, _, value in (line.partition("=") for line in lines)}
 
 
-def find_mirrors(*, security: bool = False, only_debian: bool = False) -> list[str]:
+def find_mirrors(*, security: bool = False, only_debian: bool = False, apt: Path = Path("/etc/apt")) -> list[str]:
     """Return this machine's configured apt mirrors: those for security updates, or all the others.
 
-    The distribution's own come before those of vendors. `only_debian` omits all that are not named like Debian's.
+    The distribution's own come before those of vendors. `only_debian` omits all without "debian" in their URL.
     """
     uris: list[str] = []
-    for path in (Path("/etc/apt/sources.list"), *sorted(Path("/etc/apt/sources.list.d").glob("*"))):
+    for path in (apt / "sources.list", *sorted((apt / "sources.list.d").glob("*"))):
         if path.suffix not in {".list", ".sources"} or not path.is_file():
             continue
         for line in path.read_text(errors="replace").splitlines():
@@ -61,7 +61,9 @@ def find_mirrors(*, security: bool = False, only_debian: bool = False) -> list[s
     # Cloud images name a list of mirrors, such as mirror+file:///etc/apt/mirrors/debian.list.
     pattern = rf"://[^/]*/(pub/|etc/apt/mirrors/)?{own}(-security|-ports)?(\.list)?$"
     official = [mirror for mirror in mirrors if re.search(pattern, mirror)]
-    return official if only_debian else list(dict.fromkeys((*official, *mirrors)))
+    # A company's proxy can have any path, such as /artifactory/debian-remote.
+    others = [mirror for mirror in mirrors if not only_debian or "debian" in mirror.lower()]
+    return list(dict.fromkeys((*official, *others)))
 
 
 def download_verified(urls: Sequence[str], path: Path, sha256: str) -> None:

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 from parts import ARCHITECTURES, DEBS, LOCK, SOURCE_ONLY, LockedFile, list_deb_urls, parse_lock
-from private_apt import UnavailableError, download_verified
+from private_apt import UnavailableError, download_verified, find_mirrors
 
 from tests.support.http import FakeResponse, http_server
 
@@ -60,3 +60,12 @@ def test_download_skips_places_without_the_file_or_with_another_one(tmp_path: Pa
             download_verified(urls[:2], tmp_path / "b.deb", digest)
 
     assert [path.read_bytes() for path in tmp_path.glob("*.deb")] == [b"right"]
+
+
+def test_debian_mirror_with_any_path_follows_the_official_one(tmp_path: Path) -> None:
+    proxy = "http://proxy.example.com/artifactory/debian-remote"
+    official = "http://mirror.example.com/debian"
+    uris = ("http://vendor.example.com/apt", proxy, "http://mirror.example.com/ubuntu", official)
+    (tmp_path / "sources.list").write_text("".join(f"deb {uri} stable main\n" for uri in uris))
+
+    assert find_mirrors(only_debian=True, apt=tmp_path) == [official, proxy]
