@@ -12,7 +12,6 @@ import argparse
 import os
 import signal
 import sys
-import tempfile
 from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))  # Allows running from a checkout without installing.
@@ -22,6 +21,7 @@ from examples.demo_kit.report import DemoCheckError, DemoReport
 from examples.playground_kit.cluster import running_cluster
 from examples.playground_kit.programs import find_programs
 from examples.playground_kit.shell import Shell
+from examples.playground_kit.workspace import creating_workspace, require_suitable_machine
 
 _WELCOME = """
 kubectl and etcd-manager now work on the playground, and on nothing else. Try this:
@@ -32,7 +32,7 @@ kubectl and etcd-manager now work on the playground, and on nothing else. Try th
                          etcd-manager log deployment/web -n shop --since 1m
                          etcd-manager restore-backup --before REVISION --discard-newer
   3. Lose the quorum     power-off 2 3
-                         etcd-manager doctor          # after 20 s, when the remaining manager has reported
+                         etcd-manager doctor          # repeat until it names the cause, after about 30 s
 
 The cluster is demo.example.com. It has no nodes, so its pods stay Pending. `exit` ends it.
 """
@@ -44,10 +44,12 @@ def main() -> int:
     for number in (signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, lambda received, _: sys.exit(128 + received))
     try:
+        require_suitable_machine()
         programs = find_programs(os.environ)
-        with tempfile.TemporaryDirectory(prefix="node-agents-playground-") as directory:
-            shell = Shell(Path(directory), programs)
-            with shell.isolating(), running_cluster(Path(directory), DemoReport()):
+        with creating_workspace() as directory:
+            shell = Shell(directory, programs)
+            shell.isolate()
+            with running_cluster(directory, DemoReport()):
                 print(_WELCOME, flush=True)
                 shell.run()
     except KeyboardInterrupt:

@@ -23,7 +23,10 @@ _EXAMPLES = Path(__file__).resolve().parents[1]
 
 @contextmanager
 def running_cluster(directory: Path, report: DemoReport) -> Iterator[None]:
-    """Start the cluster and create the shop. The environment must be the playground's."""
+    """Start the cluster and create the shop. The environment must be the playground's.
+
+    The workspace ends the processes.
+    """
     with report.step("write a kops state store, and render a node") as step:
         _render_node(directory)
         step.facts.append(CLUSTER)
@@ -40,7 +43,7 @@ def running_cluster(directory: Path, report: DemoReport) -> Iterator[None]:
             step.facts.append("namespace shop")
         yield
     finally:
-        cluster.stop()
+        cluster.stop_restarting()
 
 
 class _Cluster:
@@ -72,15 +75,9 @@ class _Cluster:
         _wait_for(self, "the API server", "kubectl", "get", "--raw=/readyz")
         self._commands.append(self._build_controller_manager_command())
 
-    def stop(self) -> None:
+    def stop_restarting(self) -> None:
         self._stopping.set()
         self._supervisor.join()
-        for process in self._components.values():
-            process.kill()
-            process.wait()
-        for name in list(self.managers.processes):
-            self.managers.kill(name)
-        self.managers.stop()
 
     def _supervise(self) -> None:
         while not self._stopping.is_set():

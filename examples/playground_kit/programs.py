@@ -36,6 +36,8 @@ def find_programs(environment: Mapping[str, str]) -> dict[str, Path]:
     found = {name: path for name in _KUBERNETES if (path := downloads.list_binaries(name).get(_VERSION))}
     missing = [Release(program=name, version=_VERSION, platform=downloads.platform) for name in _KUBERNETES]
     missing = [release for release in missing if release.program not in found]
+    if missing:
+        print(f"Downloading {', '.join(map(str, missing))} …", flush=True)
     try:
         return etcd | found | downloads.provide(missing, may_download=True, purpose="run the playground")
     except AgentError as error:

@@ -7,18 +7,15 @@ import shlex
 import signal
 import subprocess
 import sys
-from collections.abc import Iterator, Mapping
-from contextlib import contextmanager, suppress
+from collections.abc import Mapping
 from pathlib import Path
 
-import psutil
-
 from examples.playground_kit.cluster import CLUSTER
+from examples.playground_kit.workspace import MARKER
 
 _ROOT = Path(__file__).resolve().parents[2]
 #: Every other variable is dropped, because it may select a cluster, a store, credentials or a proxy.
 _INHERITED = ("TERM", "COLUMNS", "LINES", "LANG", "LC_ALL", "TZ", "USER", "NO_COLOR", "PYTHONPYCACHEPREFIX")
-_MARKER = "PLAYGROUND"
 #: The cluster powers a machine off while the file off/NUMBER exists, and on/NUMBER shows that it runs.
 _POWER = """\
 [ $# -gt 0 ] || {{ echo "usage: {name} MACHINE..., where a machine is 1, 2 or 3" >&2; exit 3; }}
@@ -43,9 +40,8 @@ class Shell:
         self._write_command("power-off", _POWER.format(name="power-off", request="touch", wait="while", state="off"))
         self._write_command("power-on", _POWER.format(name="power-on", request="rm -f", wait="until", state="on"))
 
-    @contextmanager
-    def isolating(self) -> Iterator[None]:
-        """Replace this process's environment, and afterwards end the background jobs that have inherited it."""
+    def isolate(self) -> None:
+        """Replace this process's environment with the playground's."""
         inherited = {name: os.environ[name] for name in _INHERITED if name in os.environ}
         os.environ.clear()
         os.environ.update(
@@ -59,15 +55,8 @@ class Shell:
             KOPS_CLUSTER_NAME=CLUSTER,
             AWS_EC2_METADATA_DISABLED="true",
             GRPC_ENABLE_FORK_SUPPORT="0",
-            **{_MARKER: str(self._directory)},
+            **{MARKER: str(self._directory)},
         )
-        try:
-            yield
-        finally:
-            for process in psutil.process_iter():
-                with suppress(psutil.Error):
-                    if process.environ().get(_MARKER) == str(self._directory):
-                        process.kill()
 
     def run(self) -> None:
         """Run bash until it exits. Ctrl-C then belongs to the shell's commands."""

@@ -163,6 +163,20 @@ def test_leaving_the_shell_ends_every_process_and_leaves_the_users_files_alone(t
     assert (directory.exists(), list(terminal.home.iterdir())) == (False, [])
 
 
+def test_killed_playground_leaves_no_process_and_no_file(tmp_path: Path) -> None:
+    killed = Terminal(tmp_path)
+    killed.read_until("create the shop")
+    started = [psutil.Process(killed.process.pid), *psutil.Process(killed.process.pid).children(recursive=True)]
+    directory = next(Path(each.environ()["PLAYGROUND"]) for each in started if each.name() == "kube-apiserver")
+    assert [each.name() for each in started].count("etcd") == 3
+
+    killed.process.kill()
+
+    killed.close()
+    eventually(lambda: not any(map(is_alive, started)), within=20, what="all processes to end")
+    eventually(lambda: not directory.exists(), within=20, what="the directory to be deleted")
+
+
 def is_alive(process: psutil.Process) -> bool:
     with suppress(psutil.NoSuchProcess):
         return process.status() != psutil.STATUS_ZOMBIE
