@@ -9,7 +9,6 @@ import argparse
 import logging
 import sys
 from collections.abc import Mapping, Sequence
-from dataclasses import replace
 from datetime import timedelta
 
 from agents._user_input.retention import DAY, HOUR, parse_retention, read_retention_option
@@ -27,7 +26,7 @@ from agents.exit_codes import ExitCode
 from agents.values._counts import count_of
 from etcdmanager.commands.common.target import add_cluster_arguments, resolve_target
 from etcdmanager.daemon.status.read import require_cluster
-from etcdmanager.operations.backup_admin._retention.choice import ChosenRetention, choose_retention
+from etcdmanager.operations.backup_admin._retention.choice import ChosenRetention, choose_retention, lengthen_hourly
 from etcdmanager.operations.backup_admin._retention.sources import read_cluster_retention
 from etcdmanager.operations.backup_admin.prune import delete_backups, find_expired_backups
 from etcdmanager.operations.target.target import Target
@@ -55,9 +54,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     target = resolve_target(arguments, arguments.etcd)
     # The options are checked as they were typed, because the longer reading must not make a valid pair invalid.
     typed = parse_retention(arguments.hourly, where="--hourly") if arguments.hourly else None
-    retention = choose_retention(read_cluster_retention(target), hourly=typed, daily=daily)
-    if hourly is not None:
-        retention = replace(retention, policy=replace(retention.policy, hourly=hourly))
+    retention = lengthen_hourly(choose_retention(read_cluster_retention(target), hourly=typed, daily=daily), hourly)
     backups = target.backups
     if not backups.list():
         require_cluster(target.store)  # Report a mistyped store URL as an error instead of printing an empty list.

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import timedelta
 
 from agents._user_input.retention import KEEP_ALL_PERIOD
@@ -52,6 +52,17 @@ def choose_retention(
     return ChosenRetention(
         policy=policy, hourly_source=describe("--hourly", hourly), daily_source=describe("--daily", daily)
     )
+
+
+def lengthen_hourly(chosen: ChosenRetention, hourly: timedelta | None) -> ChosenRetention:
+    """Apply the longer reading of --hourly, up to the daily period, which would otherwise have no effect."""
+    policy = chosen.policy
+    if hourly is None or hourly <= policy.hourly:
+        return chosen
+    if hourly <= policy.daily:
+        return replace(chosen, policy=replace(policy, hourly=hourly))
+    limited = replace(policy, hourly=max(policy.hourly, policy.daily))
+    return replace(chosen, policy=limited, hourly_source=f"{chosen.hourly_source}, limited to the daily period")
 
 
 def _apply_options(default: RetentionPolicy, hourly: timedelta | None, daily: timedelta | None) -> RetentionPolicy:
