@@ -29,7 +29,6 @@ from etcdmanager.operations.recovery.point_in_time import PointRequest, create_p
 from etcdmanager.operations.target.leader_requests import request_backup_and_wait
 from etcdmanager.operations.target.target import Target
 from etcdmanager.stored.backups.storage.store import BackupStore
-from etcdmanager.stored.deltas._typed_points.backup_names import get_backup_name
 
 _STALL_TIMEOUT = "10m"
 
@@ -129,9 +128,8 @@ def run(arguments: argparse.Namespace) -> None:
 def _create_point_in_time_backup(options: CommonOptions, target: Target, point: PointRequest) -> None:
     """Build a backup of an earlier point in time from deltas, so that individual objects can be extracted from it."""
     name = create_point_in_time_backup(target, point, report=show_percentage, on_warning=show_message)
-    action = "pinned" if name == get_backup_name(point.at) else "created"
     text = (
-        f"{action} backup {name}; nothing was restored\nto inspect it: etcd-manager browse {name} /registry/ --etcd "
+        f"created backup {name}; nothing was restored\nto inspect it: etcd-manager browse {name} /registry/ --etcd "
         f"{target.etcd} {target.options}"
     )
     print_result(options, "Backup", {"name": name}, text)

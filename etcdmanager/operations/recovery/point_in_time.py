@@ -126,15 +126,9 @@ def create_point_in_time_backup(
 ) -> str:
     """Create a backup of the point that --at selects and return its name, without restoring it.
 
-    If --at names a backup that belongs to no recorded history, that backup is pinned and returned instead. This raises
-    the same errors as `plan_point_in_time_restore`.
+    This raises the same errors as `plan_point_in_time_restore`.
     """
-    from etcdmanager.stored.deltas._typed_points.backup_points import find_backup_point
-
     backups = target.backups
-    if (name := get_backup_name(request.at)) and find_backup_point(backups, name) is None:
-        backups.pin(name, until=None)
-        return name
     if is_latest_full_backup(backups, request.at, on_warning=on_warning):
         newest = backups.resolve("latest", backups.list()).text
         raise NotFoundError(
@@ -164,13 +158,16 @@ def require_past(requested: datetime, option: str, now: datetime) -> None:
 def find_requested_point(request: PointRequest, target: Target) -> RestorePoint:
     """Return the point that --at or --before selects. Raise NotFoundError if the store cannot restore it."""
     from etcdmanager.operations.target.latest_report import read_latest_report
+    from etcdmanager.stored.deltas._typed_points.backup_points import find_backup_point, find_point_at_backup_revision
     from etcdmanager.stored.deltas.point_in_time import RestorePointFinder, parse_restore_point
 
     if request.before_revision:
         return RestorePointFinder(target.backups).find_before_revision(request.before_revision)
     at = request.at
     if name := get_backup_name(at):
-        return _require_backup_point(target.backups, name)
+        if point := find_backup_point(target.backups, name) or find_point_at_backup_revision(target.backups, name):
+            return point
+        log.warning("using the time in the name %s, at which the data may differ: it has no recorded revision", name)
     if is_latest_alias(at):
         if (point := find_latest_point(target.backups).point) is None:
             raise NotFoundError(
@@ -190,16 +187,6 @@ def find_requested_point(request: PointRequest, target: Target) -> RestorePoint:
     # A secondary store has no status. Without it, only later deltas and backups can show that a time is covered.
     report = none_on_error(NotFoundError, lambda: read_latest_report(target))
     return finder.find_by_time(requested, told=encode(report.deltas) if report else None, nearest=request.nearest)
-
-
-def _require_backup_point(backups: BackupStore, name: str) -> RestorePoint:
-    from etcdmanager.stored.deltas._typed_points.backup_points import find_backup_point
-
-    if (point := find_backup_point(backups, name)) is None:
-        raise NotFoundError(
-            f"backup {name} belongs to no recorded history", code="no-deltas", hint="use it directly, without --at"
-        )
-    return point
 
 
 def _resolve_restore_path(

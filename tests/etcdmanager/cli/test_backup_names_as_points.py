@@ -91,14 +91,34 @@ def test_backup_at_a_name_has_the_content_of_that_backup(run) -> None:
     assert run(f"diff NAME {copy}")[0] == ExitCode.OK
 
 
-def test_backup_at_the_name_of_a_backup_without_history_is_that_backup_and_is_pinned(run, recorded, tmp_path) -> None:
-    assert run(f"copy-backups --only NAME --to file://{tmp_path}")[0] == ExitCode.OK
-    copied = BackupStore(LocalStore(tmp_path))
-    ControlStore(copied.store).write_spec(ClusterSpec(member_count=1, etcd_version="3.5.16"))
+def test_backup_at_the_name_of_such_a_copy_has_the_same_content(run) -> None:
+    line = f"backup-now --binaries={etcd_binaries()} --json --at"
+    copy = json.loads(run(f"{line} NAME")[1])["name"]
 
-    assert run_command_line(["backup-now", "--at", recorded.name, "--backup-store", copied.url]) == ExitCode.OK
+    assert run(f"diff NAME {json.loads(run(f'{line} {copy}')[1])['name']}")[0] == ExitCode.OK
 
-    assert [(listed.text, listed.kept) for listed in copied.list()] == [(recorded.name, True)]
+
+def test_backup_at_the_name_of_a_corrupt_backup_is_rebuilt_from_the_history(tmp_path, capsys) -> None:
+    with recorded_etcd(tmp_path) as cluster:
+        cluster.back_up()
+        cluster.call(cluster.client.put(b"app/inside", b"1"))
+        revision = cluster.revision()
+        name = cluster.back_up()
+        cluster.call(cluster.client.put(b"app/later", b"2"))
+        cluster.sync()
+    backups = BackupStore(LocalStore(cluster.store_directory))
+    ControlStore(backups.store).write_spec(ClusterSpec(member_count=1, etcd_version="3.5.16"))
+    with (cluster.store_directory / name / "etcd.backup.gz").open("r+b") as file:
+        file.seek(100)
+        file.write(b"damaged")
+    store = f"--backup-store={backups.url}"
+    assert run_command_line(["verify-backup", name, store]) == ExitCode.VERIFICATION
+    capsys.readouterr()
+
+    assert run_command_line(["backup-now", "--at", name, f"--binaries={etcd_binaries()}", "--json", store]) == 0
+
+    rebuilt = backups.read_manifest(json.loads(capsys.readouterr().out)["name"])
+    assert (rebuilt.revision, rebuilt.is_verified) == (revision, True)
 
 
 @pytest.mark.parametrize(

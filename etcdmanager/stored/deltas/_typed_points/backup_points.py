@@ -1,12 +1,17 @@
-"""Express a full backup as a restore point that needs no deltas."""
+"""Express a full backup as a restore point."""
 
 from __future__ import annotations
 
+import logging
+
+from etcdmanager.stored.backups.formats.manifest import POINT_IN_TIME
 from etcdmanager.stored.backups.storage.store import BackupStore
 from etcdmanager.stored.deltas.base_backups import iter_base_backups
 from etcdmanager.stored.deltas.chain import RestorePath, select_chain_backups
-from etcdmanager.stored.deltas.point_in_time import RestorePoint
+from etcdmanager.stored.deltas.point_in_time import RestorePoint, RestorePointFinder
 from etcdmanager.stored.deltas.store import DeltaStore
+
+log = logging.getLogger(__name__)
 
 
 def find_backup_point(backups: BackupStore, name: str) -> RestorePoint | None:
@@ -23,3 +28,25 @@ def find_backup_point(backups: BackupStore, name: str) -> RestorePoint | None:
             path = RestorePath(lineage=chain, full=base, spans=(), revision=base.revision)
             return RestorePoint(path=path, at=base.taken_at)
     return None
+
+
+def find_point_at_backup_revision(backups: BackupStore, name: str) -> RestorePoint | None:
+    """Return the point that rebuilds a backup's revision without that backup, which may be corrupt.
+
+    Return None if no delta chain of the backup's cluster had started when it was taken.
+
+    Raises:
+        NotFoundError: If the backup does not exist, or the chain cannot restore its revision.
+    """
+    listed = backups.resolve(name)
+    manifest = backups.read_manifest(listed.text) if listed.has_manifest else None
+    if manifest is None or not manifest.revision:
+        return None
+    chains = [chain for chain in DeltaStore(backups.store, backups.keys).list() if chain.started_at <= listed.taken_at]
+    # A point-in-time backup has the ID of a scratch etcd, and is named after its time in the history.
+    if manifest.reason != POINT_IN_TIME:
+        chains = [chain for chain in chains if manifest.is_from_cluster_id(chain.cluster_id)]
+    if not chains:
+        return None
+    log.warning("taking revision %d from the recorded history, not from backup %s", manifest.revision, name)
+    return RestorePointFinder(backups).find_by_revision(manifest.revision, in_chain=max(chains))
