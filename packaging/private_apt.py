@@ -79,7 +79,8 @@ def download_verified(urls: Sequence[str], path: Path, sha256: str) -> None:
             errors.append(f"{url}: {str(error).splitlines()[0].rpartition('  ')[2]}")
         else:
             return
-    raise UnavailableError("\n  ".join(errors))
+    # The URL of a mirror can contain a password.
+    raise UnavailableError(re.sub(r"://[^/\s]*@", "://", "\n  ".join(errors)))
 
 
 def download(

@@ -58,6 +58,8 @@ def test_download_skips_places_without_the_file_or_with_another_one(tmp_path: Pa
         download_verified(urls, tmp_path / "a.deb", digest)
         with pytest.raises(UnavailableError, match=r"gone: .*Not Found"):
             download_verified(urls[:2], tmp_path / "b.deb", digest)
+        with pytest.raises(UnavailableError, match=r"^http://127"):
+            download_verified([urls[0].replace("://", "://user:password@")], tmp_path / "b.deb", digest)
 
     assert [path.read_bytes() for path in tmp_path.glob("*.deb")] == [b"right"]
 
