@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 from agents.host.protocol import Host
+from nodeup.render.systemd_unit import escape_command
 from nodeup.resources.systemctl import systemctl
 
 _DROP_IN = "/run/systemd/system/kubelet.service.d/90-nodeup-checkpoints.conf"
@@ -26,7 +27,8 @@ def discarding_checkpoints(host: Host, directory: str) -> Iterator[None]:
     if not directory:
         yield
         return
-    paths = " ".join(f'"{directory}/{name}"' for name in _CHECKPOINTS)
+    literal = directory.replace("%", "%%").replace("$", "$$")
+    paths = escape_command([f"{literal}/{name}" for name in _CHECKPOINTS])
     host.write(_DROP_IN, f"[Service]\nExecStartPre=-/bin/rm -f {paths}\n".encode(), mode=0o644)
     try:
         systemctl(host, "daemon-reload")
