@@ -53,8 +53,10 @@ def pytest_collection_finish() -> None:
 
 @pytest.fixture(autouse=True)
 def _logging_is_left_on() -> Iterator[None]:
-    """Fail a test that leaves logging disabled for the tests after it."""
+    """Fail a test that leaves logging disabled for the tests after it, and undo the level that a command has set."""
+    level = logging.root.level
     yield
+    logging.root.setLevel(level)
     assert logging.root.manager.disable == logging.NOTSET, "the test called logging.disable() and did not undo it"
 
 

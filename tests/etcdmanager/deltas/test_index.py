@@ -37,7 +37,8 @@ def _build_segment(revision):
 
 def _compact(backups, hours):
     deltas = DeltaStore(backups.store, backups.keys)
-    compact_deltas(deltas, backups, now=NOW + timedelta(hours=hours), keep=timedelta(days=7))
+    # A delta's age comes from its file, which is written long after this module is imported.
+    compact_deltas(deltas, backups, now=datetime.now(UTC) + timedelta(hours=hours), keep=timedelta(days=7))
 
 
 def _write(backups, revisions):
