@@ -5,11 +5,13 @@ from __future__ import annotations
 import threading
 from collections import Counter
 from collections.abc import Iterator
+from dataclasses import replace
 from datetime import UTC, datetime
 
 import pytest
 
 from agents.errors import AccessError, TransientError
+from agents.stores.history import VersionQuery, open_history
 from agents.stores.old_versions import create_version_sweep, expire_deleted, prune_on_overwrite
 from agents.stores.url import iter_previous_versions, open_store
 from etcdmanager.daemon.leader.version_sweeper import is_manager_document, is_superseded_by_overwrite
@@ -236,3 +238,18 @@ def test_object_that_was_written_again_after_its_deletion_is_not_expired(keys: l
         expire_deleted(store, keys)
 
         assert store.read("pause") == b"second"
+
+
+def test_object_that_is_too_large_to_copy_comes_back_without_its_delete_marker() -> None:
+    with s3_server() as server:
+        enable_versioning(server)
+        store = open_store(server.url, environment=server.environment)
+        store.write("large", b"content")
+        store.delete("large")
+        history = open_history(store)
+        (version,) = history.list_versions(VersionQuery()).versions
+
+        history.bring_back(replace(version, size_bytes=6 << 30))
+
+        assert store.read("large") == b"content"
+        assert len(list_version_keys(server)) == 1

@@ -324,3 +324,24 @@ def test_binary_finder_prefers_exact_version(tmp_path: Path) -> None:
         .find("3.5.16")
         .directory.endswith("3.5.16")
     )
+
+
+@pytest.mark.parametrize(
+    ("files", "is_kept"),
+    [
+        (["snap/db"], False),
+        (["snap/db", "wal.tmp/0.wal"], False),
+        (["snap/db", "wal/0.wal"], True),
+        (["wal/0.wal", "wal/1.wal"], True),
+    ],
+    ids=["no log", "log not yet renamed", "unreadable log", "two logs"],
+)
+def test_data_is_dropped_only_if_etcd_never_logged(layout: MemberLayout, files: list[str], is_kept: bool) -> None:
+    for path in (Path(layout.data, token, "member", name) for token in ("T", "other") for name in files):
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.write_bytes(b"data")
+    disk = MemberDisk(LocalHost(), layout)
+
+    disk.drop_data_without_log("T")
+
+    assert disk.read_contents().data == ({"T", "other"} if is_kept else {"other"})

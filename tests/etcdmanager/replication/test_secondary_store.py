@@ -159,6 +159,21 @@ def test_replication_skips_backups_outside_retention_of_secondary_store(
     assert len(source.list()) == 3
 
 
+def test_copies_expire_in_the_secondary_store_only_and_the_newest_stays(
+    sample: SampleBackups, source: BackupStore, target: BackupStore
+) -> None:
+    keep = RetentionPolicy(daily=timedelta(days=10), keep_verified=0)
+    secondary = SecondaryStore(source, target, etcd_cluster="etcd", keep=keep)
+    for _ in range(2):
+        secondary.replicate(NOW, keep_going=never_interrupt)
+    assert len(target.list()) == 3
+
+    secondary.replicate(NOW + timedelta(days=30), keep_going=never_interrupt)
+
+    assert [backup.text for backup in target.list()] == [sample.newest]
+    assert len(source.list()) == 3
+
+
 def test_base_backup_of_expired_deltas_is_not_copied_repeatedly(
     sample: SampleBackups, source: BackupStore, target: BackupStore
 ) -> None:

@@ -10,7 +10,7 @@ import pytest
 from agents.host.rooted import RootedHost
 from nodeup.assets.cache import CACHE_DIRECTORY, detect_architecture
 from nodeup.assets.oci_archive import TarEntry, write_tar
-from nodeup.bundle.installed import install_bundle, open_installed_bundle
+from nodeup.bundle.installed import BUNDLE_DIRECTORY, install_bundle, open_installed_bundle
 from nodeup.bundle.manifest import MANIFEST, BundleEntry, BundleManifest, encode_manifest
 
 ASSET = b"kubelet"
@@ -69,3 +69,15 @@ def test_executable_is_installed_where_user_data_would_install_it(
     install_bundle(write_bundle(tmp_path, f"bin/{detect_architecture()}/nodeup"), host, CACHE_DIRECTORY)
 
     assert host.read(installed) == ASSET
+
+
+def test_next_bundle_removes_only_the_state_that_it_lacks(tmp_path: Path) -> None:
+    host = RootedHost(tmp_path / "machine")
+    install_bundle(write_bundle(tmp_path, "state/secrets/revoked"), host, CACHE_DIRECTORY)
+    host.write(f"{BUNDLE_DIRECTORY}/note", b"not state")
+
+    install_bundle(write_bundle(tmp_path, "state/secrets/current"), host, CACHE_DIRECTORY)
+
+    assert host.stat(f"{BUNDLE_DIRECTORY}/state/secrets/revoked") is None
+    assert host.read(f"{BUNDLE_DIRECTORY}/state/secrets/current") == ASSET
+    assert host.read(f"{BUNDLE_DIRECTORY}/note") == b"not state"
