@@ -51,6 +51,12 @@ def pytest_collection_finish() -> None:
     gc.freeze()
 
 
+@pytest.fixture(autouse=True, scope="session")
+def _options_are_not_inherited() -> None:
+    """Keep this run's paths from a test that starts pytest again, which would run all of them."""
+    os.environ.pop("PYTEST_ADDOPTS", None)
+
+
 @pytest.fixture(autouse=True)
 def _logging_is_left_on() -> Iterator[None]:
     """Fail a test that leaves logging disabled for the tests after it, and undo the level that a command has set."""
