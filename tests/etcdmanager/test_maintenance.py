@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import re
 import time
 from pathlib import Path
 
@@ -147,11 +148,15 @@ def test_corrupt_alarm_is_cleared_after_member_is_replaced_following_runbook(
                 )
             )
 
+            taken = {}
             for name in (corrupted, good):
                 code, out = await etcd_manager("backup-now", "--member", name)
-                assert (code, f" of {name}: verified" in out) == (ExitCode.OK, True), out
-            taken = [backup.text for backup in group.backups.list()]
-            code, out = await etcd_manager("diff", sorted(taken)[-2], "latest")
+                assert code == ExitCode.OK, out
+                taken[name] = re.search(r"created backup (\S+)", out)[1]
+            # The leader marks the diverged member's backup after its next comparison.
+            await group.until(lambda: not group.backups.read_manifest(taken[corrupted]).is_verified)
+            assert group.backups.read_manifest(taken[good]).is_verified
+            code, out = await etcd_manager("diff", taken[corrupted], taken[good])
             assert (code, "~ key" in out) == (ExitCode.FINDING, True), out
 
             wipe_member(group, corrupted)

@@ -22,17 +22,18 @@ pytestmark = pytest.mark.etcd
 YES = ("--yes", "--cluster", CLUSTER)
 
 
-async def wait_for_recommended_source(group: ManagerGroup, source: str) -> None:
+async def wait_for_recommended_source(group: ManagerGroup, source: str, *, survivor: str = "") -> None:
     """Wait until `recover-from-member` recommends `source` as the option that loses the least data.
 
-    `source` must be the only survivor. The command reads the leader's last report, which can still be one without
-    quorum from the cluster's formation. The leader also reports the lost quorum before its member responds again.
+    `survivor`, or else `source`, must be the only member left. The command reads the leader's last report, which can
+    still be one without quorum from the cluster's formation. The leader also reports the lost quorum before its member
+    responds again.
     """
 
     def is_loss_reported() -> bool:
         report = read_report(group.store, "main")
         responding = [member.name for member in report.members if member.answers]
-        return responding == [source] and not report.cluster.has_quorum
+        return responding == [survivor or source] and not report.cluster.has_quorum
 
     await group.until(is_loss_reported, within=90)
     for _ in range(60):
@@ -192,13 +193,13 @@ def test_recover_from_stale_member_is_refused_if_backup_is_newer(tmp_path: Path)
             group.kill(name, etcd=True)
         group.start("etcd-a")
         await group.until(lambda: bool(group.find_wait_reason("no-quorum", "etcd-a")), within=90)
-        await wait_for_recommended_source(group, "etcd-a")
+        await wait_for_recommended_source(group, backup, survivor="etcd-a")
 
         refused = await run_etcd_manager(group, "recover-from-member", "main", "etcd-a", *YES)
 
         assert refused.returncode == ExitCode.REFUSED, refused.stderr + group.logs()
         assert group.control.observe().open_commands == ()
-        assert "to lose less data" in refused.stderr
+        assert f"etcd-a has revision 2, but {backup} has 3" in refused.stderr
         latest, expected = (
             group.backups.read_manifest(name) for name in (group.backups.find_latest(group.backups.list()).text, backup)
         )
