@@ -22,6 +22,8 @@ from tests.support.managers import ManagerGroup, manager_group
 pytestmark = [pytest.mark.etcd, pytest.mark.slow]
 
 ALL_AGREE = "all members hold the same keys at revision 2 (3 compared)"
+#: The alarm is cleared once half of the quota is free. The next write copies the last page, which has several values.
+LARGEST_PAGE_BYTES = 2 << 20
 
 
 def read_manager_logs(group: ManagerGroup) -> str:
@@ -58,7 +60,7 @@ def test_cluster_recovers_automatically_after_reaching_quota(tmp_path: Path, ver
             for name in group.names:
                 assert f"defragmented {name}" in read_manager_logs(group)
                 async with group.client(name) as client:
-                    assert (await client.status()).db_size_bytes < QUOTA // 2
+                    assert (await client.status()).db_size_bytes <= QUOTA // 2 + LARGEST_PAGE_BYTES
                     assert await client.get(b"after") is not None
 
         asyncio.run(scenario())

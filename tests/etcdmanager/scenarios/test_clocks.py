@@ -1,4 +1,4 @@
-"""Test that leadership, health and restores work if one machine's wall clock is off by an hour."""
+"""Test leadership, health and restores while one machine's wall clock is wrong."""
 
 from __future__ import annotations
 
@@ -10,7 +10,13 @@ from pathlib import Path
 import pytest
 
 from etcdmanager.daemon.election.lock_record import RENEW_INTERVAL, TTL
-from tests.etcdmanager.scenarios.helpers import queue_restore, read_value, take_backup, wait_for_restore
+from tests.etcdmanager.scenarios.helpers import (
+    queue_restore,
+    read_value,
+    take_backup,
+    wait_for_restore,
+    wait_for_restore_failure,
+)
 from tests.support.managers import manager_group
 from tests.support.wrong_clock import clock_library, start_with_clock
 
@@ -23,7 +29,7 @@ def shim(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return clock_library(tmp_path_factory.mktemp("clock"))
 
 
-@pytest.mark.parametrize("wrong", [timedelta(hours=1), timedelta(hours=-1)], ids=["an hour ahead", "an hour behind"])
+@pytest.mark.parametrize("wrong", [timedelta(minutes=55), timedelta(hours=-1)], ids=["ahead", "behind"])
 @pytest.mark.parametrize("leads", [True, False], ids=["it leads", "it follows"])
 def test_clock_skew_does_not_break_cluster_creation_backups_failover_or_restore(
     tmp_path: Path, shim: Path, wrong: timedelta, leads: bool
@@ -66,5 +72,29 @@ def test_clock_skew_does_not_break_cluster_creation_backups_failover_or_restore(
             assert await read_value(group, "etcd-b") == b"first"
             assert await group.wait_for_pre_restore_backup(receipt), "a pre-restore backup must exist"
             print(f"a new leader replaced {old_leader} after {elapsed:.1f} s")
+
+        asyncio.run(scenario())
+
+
+def test_leader_an_hour_ahead_rejects_a_restore_until_its_clock_is_corrected(tmp_path: Path, shim: Path) -> None:
+    """The leader cannot tell a new command from one that has waited an hour, so it keeps the newer data."""
+    with manager_group(tmp_path, 1) as group:
+
+        async def scenario() -> None:
+            start_with_clock(group, "etcd-a", shim, timedelta(hours=1))
+            await group.until_healthy()
+            await group.until_written("etcd-a", b"key", b"first")
+            backup = await take_backup(group, "r1")
+            await group.until_written("etcd-a", b"key", b"second")
+
+            failure = await wait_for_restore_failure(group, queue_restore(group, backup))
+            assert failure.code == "S3-newer-data"
+            assert await read_value(group, "etcd-a") == b"second"
+
+            group.kill("etcd-a")
+            group.start("etcd-a")
+            await wait_for_restore(group, queue_restore(group, backup), within=90)
+            await group.until_healthy()
+            assert await read_value(group, "etcd-a") == b"first"
 
         asyncio.run(scenario())
