@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import io
+import os
 import stat
 import tarfile
 from datetime import UTC, datetime, timedelta
@@ -210,6 +211,25 @@ def test_etcd_backup_takes_one_backup_per_interval(tmp_path: Path) -> None:
 
     with running_etcd(tmp_path) as server:
         asyncio.run(scenario(server.url))
+
+
+@pytest.mark.etcd
+def test_etcd_backup_deletes_only_expired_backups(tmp_path: Path) -> None:
+    values = {"cluster-name": ("etcd",), "backup-store": (str(tmp_path / "store"),), "backup-interval": ("1h",)}
+    config = build_manager_config(values, environment={"ETCD_MANAGER_DAILY_BACKUPS_RETENTION": "30d"})
+
+    async def back_up(url: str, days_ago: int) -> str:
+        taken_at = datetime.now(UTC) - timedelta(days=days_ago)
+        async with EtcdClient([url]) as etcd:
+            name = await etcd_backup.BackupAgent(config, FakeClock(taken_at), url=url, tls=None).back_up_if_due(etcd)
+        for path in (tmp_path / "store" / name).iterdir():
+            os.utime(path, (taken_at.timestamp(), taken_at.timestamp()))
+        return name
+
+    with running_etcd(tmp_path) as server:
+        names = [asyncio.run(back_up(server.url, days_ago)) for days_ago in (40, 20, 10, 5, 0)]
+
+    assert [backup.text for backup in BackupStore(LocalStore(tmp_path / "store")).list()] == names[1:]
 
 
 @pytest.mark.etcd

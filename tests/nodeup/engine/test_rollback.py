@@ -54,6 +54,17 @@ def test_rollback_restores_file_content_mode_and_symlinks(machine: Machine) -> N
     assert stat.target == "one"
 
 
+def test_rollback_restores_a_symlink_that_became_a_file(machine: Machine) -> None:
+    machine.apply(make_file_resource("/etc/target", "1\n"), Symlink(path="/etc/a", target="target"))
+    machine.apply(make_file_resource("/etc/target", "1\n"), make_file_resource("/etc/a", "2\n"))
+    assert machine.host.stat("/etc/a").target is None
+
+    assert rollback(machine).is_complete
+
+    assert machine.host.stat("/etc/a").target == "target"
+    assert machine.host.read("/etc/target") == b"1\n"
+
+
 def test_rollback_restarts_container_that_read_restored_file(machine: Machine) -> None:
     machine.host.write("/etc/kubernetes/manifests/damaged.manifest", b"{")
     machine.host.write("/etc/kubernetes/manifests/kube-apiserver.manifest", API_SERVER)
