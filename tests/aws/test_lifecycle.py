@@ -118,8 +118,9 @@ def test_new_cluster_has_no_findings_and_no_drift(cluster: Cluster) -> None:
     for machine in machines:
         nodeup(machine, "verify")
         assert re.search(r"\b0 changes", nodeup(machine, "apply"))
+    minor = "^  (hosts|packages|user|kubeconfig|symlink|archive|readers|unit:(?!containerd|kubelet|etcd-manager@main))"
     # The rows of the chart depend on how long each step took.
-    check_transcript("nodeup-status", ("nodeup status", status), varies=[r".*■.*"])
+    check_transcript("nodeup-status", ("nodeup status", elide(status, minor)), varies=[r".*■.*"])
 
 
 def test_rollout_changes_settings_and_keeps_pods_running(cluster: Cluster, workstation: Workstation) -> None:

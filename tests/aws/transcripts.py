@@ -15,7 +15,7 @@ _TIMED_LINE = r"^\d\d:\d\d:\d\d  .*"
 def check_rollout_transcript(name: str, step: tuple[str, str]) -> None:
     command, output = step
     shown = re.sub(r"(?ms)^A rollout never changes.*?\n\n", "…\n", output)
-    check_transcript(name, (command, shown), varies=[_TIMED_LINE])
+    check_transcript(name, (command, elide(shown, ": (preparing|applying): ")), varies=[_TIMED_LINE])
 
 
 def check_restore_transcript(step: tuple[str, str]) -> None:

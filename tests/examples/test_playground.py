@@ -98,7 +98,9 @@ def show(output: str) -> str:
 
 
 def check_steps(name: str, steps: list[tuple[str, str]]) -> None:
-    check_transcript(name, *((command, show(output)) for command, output in steps), varies=VARIES)
+    """Check a transcript without the details of a restore, which another page shows."""
+    details = "^( ✓ |Clients were|Controllers without|Kept in)"
+    check_transcript(name, *((command, show(elide(output, details))) for command, output in steps), varies=VARIES)
 
 
 def test_deleted_namespace_comes_back(terminal: Terminal) -> None:

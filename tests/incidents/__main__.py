@@ -1,6 +1,21 @@
 """Apply lasting faults to real clusters, and recover them with only the commands that the product prints.
 
-See "Incidents" in docs/design/testing.md. This needs root, `ip` and `nft`.
+This needs root, `ip` and `nft`. A case passes if:
+
+- After at most three commands and two minutes, a quorum serves every acknowledged write, and no member serves other
+  data. A write may be missing if a `Loses:` line covered it, or if the cluster served by itself and no disk or store
+  had it.
+- After four minutes, every machine that is up serves that cluster. Lost machines never return.
+- No recovery is advised for members that are only disconnected, and `doctor` is not calmer than `status`.
+- No intact data reaches the trash before a command.
+
+    make incidents CASES='1-* 3-damaged-wal@leader+blocked-port@all'  # `leader` is the managers' leader
+    make incidents PAIRS=100 SEED=0                                   # the sample of pairs
+    make incidents JOBS=14                                            # at most five while the CPUs are busy
+    make incidents OPTIONS='--source DIR --old-hints'                 # see --help
+
+Each case prints one line. `FAIL` means that the product failed, and `ERROR` that the case could not be staged. Both
+keep the transcript and the logs.
 """
 
 from __future__ import annotations
@@ -59,7 +74,9 @@ def main() -> int:
 
 
 def _build_parser() -> argparse.ArgumentParser:
-    parser = argparse.ArgumentParser(prog="python -m tests.incidents", description=__doc__)
+    parser = argparse.ArgumentParser(
+        prog="python -m tests.incidents", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
     parser.add_argument("cases", nargs="*", default=["*"], help="names of any cases, or patterns within the sample")
     parser.add_argument("--pairs", type=int, default=100, help="add this many pairs of faults to the sample")
     parser.add_argument("--seed", type=int, default=0, help="choose the pairs with this seed")

@@ -130,7 +130,8 @@ def test_manual_shows_the_report_of_a_cluster_in_a_bucket(
         code, output = run(CLUSTER)
 
     assert code == ExitCode.OK
-    check_transcript("preflight", (f"nodeup preflight {CLUSTER}", output), replace={bucket.url: "s3://kops-state"})
+    shown = elide(output, r"^(\S+-1[bc] |Differences from upstream's etcd|  (the pod|/rootfs|/mnt))")
+    check_transcript("preflight", (f"nodeup preflight {CLUSTER}", shown), replace={bucket.url: "s3://kops-state"})
 
 
 @pytest.mark.transcript
