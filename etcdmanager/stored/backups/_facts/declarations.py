@@ -21,6 +21,7 @@ from etcdmanager.stored.backups._model.kinds import Kind
 _TEMPLATE_GENERATION = "deprecated.daemonset.template.generation"
 
 _MIN_HASH_LENGTH = 6
+_AGENTS_PREFIX = "kube-system/node-agents-"
 
 #: The type, the namespace, the labels and the writer. A program's locks and its other records have these in common.
 _Family = tuple[str, str, frozenset[tuple[str, str]], str]
@@ -42,7 +43,7 @@ def iter_changed(states: States, kind: Kind) -> Iterator[KubeObject]:
     """Yield the backup's declarations that were changed or deleted since."""
     latest = states.latest[kind]
     changed = (old for name, old in states.backup[kind].items() if latest.get(name) is not old)
-    return (old for old in changed if not _is_left_to_table(states, old))
+    return (old for old in changed if not _is_left_to_table(states, old) and not _is_record_of_agents(old))
 
 
 def find_last_record(states: States, old: KubeObject) -> KubeObject | None:
@@ -165,6 +166,15 @@ def _is_left_to_table(states: States, old: KubeObject) -> bool:
     if old.kind is Kind.ENDPOINTS:
         return follows_pods(states, old)
     return old.kind is Kind.REPLICA_SET and old.controller is not None
+
+
+def _is_record_of_agents(old: KubeObject) -> bool:
+    """Return True for an object that the agents expect to be rewound, however much it looks like a lock.
+
+    The record of a rollout, for example, must return with its tasks and configurations. Its old revision also tells the
+    coordinator to pause.
+    """
+    return old.kind in {Kind.SECRET, Kind.CONFIG_MAP} and old.name.startswith(_AGENTS_PREFIX)
 
 
 def _takes_status(old: KubeObject, new: KubeObject) -> bool:

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import base64
+import json
 from datetime import UTC, datetime, timedelta
 
 import pytest
 
+from agents.kube.node_annotations import ROLLOUT_NAMESPACE, ROLLOUT_SECRET
 from tests.etcdmanager.backups.facts.cluster import build_workload
 from tests.etcdmanager.backups.facts.rewinding import list_findings
 
@@ -85,6 +88,24 @@ def test_lock_keeps_its_holder_in_any_kind_and_the_edits_of_people_are_rewound(c
     annotations = _get_annotations(cluster, kind, "lock")
     assert (annotations["leader"], annotations["team"]) == ("second", "a")
     assert findings == {"locks-kept": [f"{kind}/{cluster.namespace}/lock"]}
+
+
+@pytest.mark.parametrize(("name", "is_kept"), [(ROLLOUT_SECRET, False), ("lock", True)])
+def test_record_of_a_rollout_is_rewound_although_it_is_written_like_a_lock(cluster, monkeypatch, name, is_kept):
+    def record(second):
+        time = (START + timedelta(seconds=second)).isoformat()
+        return {"rollout": base64.b64encode(json.dumps({"updated": time}).encode()).decode()}
+
+    monkeypatch.setattr(cluster, "namespace", ROLLOUT_NAMESPACE)
+    with cluster.acting_as("nodeup"):
+        cluster.create("secret", name, data=record(0))
+        cluster.patch("secret", name, data=record(10))
+        cluster.back_up()
+        for second in range(20, 80, 10):
+            cluster.patch("secret", name, data=record(second))
+    findings = list_findings(cluster.restore())
+    assert cluster.get("secret", name)["data"] == record(70 if is_kept else 10)
+    assert findings == ({"locks-kept": [f"secret/kube-system/{name}"]} if is_kept else {})
 
 
 def test_deploys_that_stamp_their_time_are_not_taken_for_a_heartbeat(cluster):
