@@ -41,7 +41,8 @@ _IN_MEMORY = Path("/dev/shm")
 def main() -> int:
     """Run the selected scenarios, print the results, and save the progress."""
     options = _parse_options()
-    plays = [name for name in STAGES if not options.plays or any(part in name for part in options.plays)]
+    parts = [part for part in options.plays if part not in STAGES]
+    plays = [name for name in STAGES if name in (options.plays or STAGES) or any(part in name for part in parts)]
     with tempfile.TemporaryDirectory(dir=_IN_MEMORY if _IN_MEMORY.is_dir() else None) as directory:
         is_full_run = not options.at and options.sample is None
         progress = ProgressFile(options.progress if is_full_run else Path(directory) / "progress.json")
@@ -66,7 +67,7 @@ def _parse_options() -> argparse.Namespace:
         "plays",
         nargs="*",
         metavar="PLAY",
-        help=f"run only scenarios whose name contains this text: {'; '.join(STAGES)}",
+        help=f"run only the scenario with this name, or else those that contain this text: {'; '.join(STAGES)}",
     )
     parser.add_argument("--sample", type=int, metavar="N", help="test only N randomly chosen crash points per scenario")
     parser.add_argument(
