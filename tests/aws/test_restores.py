@@ -143,7 +143,11 @@ def attach_volume(cluster: Cluster, node: str) -> None:
     }
     for path, spec in specs.items():
         request("POST", path, {"metadata": metadata, "spec": spec})
-    (attachment,) = eventually(lambda: cluster.api.items(ATTACHMENTS), within=120, what="the attachment", every=1)
+
+    def list_attachments() -> list[dict]:
+        return [item for item in cluster.api.items(ATTACHMENTS) if item["spec"]["attacher"] == "example"]
+
+    (attachment,) = eventually(list_attachments, within=120, what="the attachment", every=1)
     request("PATCH", f"{ATTACHMENTS}/{attachment['metadata']['name']}/status", {"status": {"attached": True}})
 
 
