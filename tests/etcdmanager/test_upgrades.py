@@ -104,7 +104,7 @@ async def upgrade_under_load(group: ManagerGroup, old: str, new: str) -> WriteLo
         pytest.param("3.5.30", "3.6.14", marks=pytest.mark.slow),
         pytest.param("3.6.14", "3.7.1", marks=pytest.mark.slow),
         # These cases use etcd's downgrade API.
-        pytest.param("3.6.10", "3.5.16", marks=pytest.mark.slow),
+        pytest.param("3.6.14", "3.5.16", marks=pytest.mark.slow),
         pytest.param("3.7.1", "3.6.14", marks=pytest.mark.slow),
     ],
 )

@@ -14,6 +14,7 @@ import pytest
 from bundle import build_executable
 from packages import populate_package_tree, write_deb, write_rpm
 
+from agents.cli._internal.completion import LINE_VARIABLE
 from tests.packaging.old_machine import Rhel8Root
 from tests.support.snapshot import sample_backups
 
@@ -126,7 +127,10 @@ def assert_programs_work(machine: Rhel8Root) -> None:
         "etcd-manager", "list-backups", "--state", "file:///state", "--name", CLUSTER
     )
     packaged_script = machine.root / "usr/share/bash-completion/completions/etcd-manager"
-    assert machine.run("etcd-manager", "completion", "bash") == packaged_script.read_text()
+    # The loader requests a script like this one at each Tab.
+    loaded_script = machine.run("env", f"{LINE_VARIABLE}=etcd-manager undelete", "etcd-manager", "completion", "bash")
+    assert "--finish-deletion" in loaded_script
+    assert "--finish-deletion" in packaged_script.read_text()
 
 
 def query_rpm(rpm: Path, form: str) -> list[str]:
