@@ -128,7 +128,7 @@ def assert_programs_work(machine: Rhel8Root) -> None:
     )
     packaged_script = machine.root / "usr/share/bash-completion/completions/etcd-manager"
     # The loader requests a script like this one at each Tab.
-    loaded_script = machine.run("env", f"{LINE_VARIABLE}=etcd-manager undelete", "etcd-manager", "completion", "bash")
+    loaded_script = machine.run("sh", "-c", f"{LINE_VARIABLE}='etcd-manager undelete' etcd-manager completion bash")
     assert "--finish-deletion" in loaded_script
     assert "--finish-deletion" in packaged_script.read_text()
 
