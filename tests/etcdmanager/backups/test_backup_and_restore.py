@@ -337,13 +337,14 @@ def test_truncated_snapshot_stream_leaves_no_backup_in_store(
     assert backups.store.list() == ()
 
 
+@pytest.mark.parametrize("record", [b"\x00\x08key/1234\x10", b"\x0a\x08key/1234\x00"], ids=["key", "later field"])
 def test_snapshot_with_valid_hash_but_corrupt_pages_leaves_no_backup_in_store(
-    etcd: RunningEtcd, backups: BackupStore, tmp_path: Path
+    etcd: RunningEtcd, backups: BackupStore, tmp_path: Path, record: bytes
 ) -> None:
     class Corrupt(EtcdClient):
         async def snapshot(self, **_: timedelta) -> AsyncIterator[bytes]:
             database = b"".join([piece async for piece in super().snapshot()])[:-32]
-            database = database.replace(b"\x0a\x08key/1234", b"\x00\x08key/1234")
+            database = database.replace(b"\x0a\x08key/1234\x10", record)
             yield database + hashlib.sha256(database).digest()
 
     async def main() -> None:

@@ -14,8 +14,9 @@ from __future__ import annotations
 import mmap
 import struct
 from array import array
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
+from functools import cache
 
 from agents.errors import VerificationError
 
@@ -57,6 +58,7 @@ def summarize_key_leaf(data: bytes | mmap.mmap, offset: int, count: int, end: in
     first = b""
     last = b""
     tombstones = 0
+    decode, decode_error = _load_decoder()
     for _, pos, key_size, value_size in LEAF_ELEMENT.iter_unpack(data[at:free]):
         key_at = at + pos
         value_at = key_at + key_size
@@ -73,6 +75,11 @@ def summarize_key_leaf(data: bytes | mmap.mmap, offset: int, count: int, end: in
         # An empty value marks a revision without a key change, as appended by `snapshot restore --bump-revision`.
         if value_size:
             digest = hash(read_key_field(data, value_at, value_size))
+            try:
+                decode(data[value_at:free])
+            except decode_error:
+                # etcd decodes every record when it starts, and exits at the first invalid one.
+                raise corruption_error(f"the value at offset {value_at} is not a KeyValue message") from None
             hashes.append(digest | 1 if key_size == 17 else digest & ~1)
             tombstones += key_size - 17
     return _SUMMARY.pack(tombstones, count, first, last) + hashes.tobytes()
@@ -116,6 +123,16 @@ def read_key_field(data: bytes | mmap.mmap, at: int, size: int) -> bytes:
     if start + length > at + size:
         raise corruption_error(f"the key at offset {at} is longer than the KeyValue message that contains it")
     return data[start : start + length]
+
+
+@cache
+def _load_decoder() -> tuple[Callable[[bytes], object], type[Exception]]:
+    """Return the function that decodes a KeyValue, and its error. Commands that read no database skip the import."""
+    from google.protobuf.message import DecodeError
+
+    from etcdmanager.etcd.proto.kv_pb2 import KeyValue
+
+    return KeyValue.FromString, DecodeError
 
 
 def _read_varint(data: bytes | mmap.mmap, at: int, end: int) -> tuple[int, int]:
