@@ -1,4 +1,4 @@
-"""Three quick cases of `make incidents`. They mostly wait, so they run at the same time."""
+"""Four quick cases of `make incidents`. They mostly wait, so they run at the same time."""
 
 from __future__ import annotations
 
@@ -13,7 +13,12 @@ from tests.support.etcd_binaries import ROOT, VERSION, etcd_binaries
 
 pytestmark = pytest.mark.root
 
-CASES = ("3-restore-by-hand@leader", "3-blocked-port@all", "1-damaged-wal")
+CASES = (
+    "3-restore-by-hand@leader",
+    "3-blocked-port@all",
+    "1-damaged-wal",
+    "3-rolled-back-disk@all+lost-machine@follower",
+)
 
 
 def test_printed_advice_recovers_the_cluster_from_lasting_faults(tmp_path: Path) -> None:

@@ -6,12 +6,14 @@ code that docs/reference/codes.md explains.
 
 from __future__ import annotations
 
+import shlex
 from datetime import datetime, timedelta
 
 from agents.service.status import WaitingEntry
 from agents.values.timestamps import format_second
 from etcdmanager.daemon.election.controller import LockAccessStatus
 from etcdmanager.daemon.leader.actions import Notice, Wait
+from etcdmanager.daemon.leader.state._internal.unreachable import list_unreachable_members
 from etcdmanager.daemon.status._internal.codes import MEMBERS_NOT_OBSERVED
 from etcdmanager.daemon.status._internal.slow_disk import slow_disk_wait_reasons
 from etcdmanager.daemon.status.advice import hint_for_error
@@ -105,10 +107,15 @@ def _rollback_wait_reasons(picture: ObservedState) -> tuple[WaitingEntry, ...]:
     arguments = " ".join(rollback.arguments)
     if view.restored_at is not None and picture.now - view.restored_at < MIN_RESTORE_INTERVAL:
         arguments += " --again"
+    precondition = ""
+    if unreachable := list_unreachable_members(view, rollback.former_members):
+        names = ", ".join(unreachable)
+        precondition = f"first start {names} and check again, or if that is impossible, keep {names} powered off; "
+        arguments += "".join(f" --gone {shlex.quote(name)}" for name in unreachable)
     hint = (
         f"this notice ends with the next restore or at {format_second(rollback.until)}, and the store keeps those "
-        "writes until then; to recover them and discard everything that was written since the rollback (a pre-restore "
-        f"backup keeps it), run: etcd-manager restore-backup {arguments}"
+        f"writes until then; {precondition}to recover the writes and discard everything that was written since the "
+        f"rollback (a pre-restore backup keeps it), run: etcd-manager restore-backup {arguments}"
     )
     return (WaitingEntry(reason=str(rollback), since=rollback.detected_at, hint=hint),)
 

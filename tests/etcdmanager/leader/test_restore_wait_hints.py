@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 import pytest
 
 from etcdmanager.daemon.leader import actions as a
@@ -39,3 +41,14 @@ def test_hint_for_gone_flag_mentions_the_requested_backup_instead_of_latest() ->
         f"etcd-manager cancel-restore, then etcd-manager restore-backup {chosen.backup} --gone NAME"
         in find_restore_wait(world).hint
     )
+
+
+def test_wait_names_a_member_whose_machine_was_never_discovered() -> None:
+    world = running_world()
+    queue_restore(world)
+    world.disks["etcd-c"].up = False
+
+    decision = decide_next_action(replace(world.view(), absent=()))
+
+    reasons = [getattr(item, "reason", "") for item in (decision.action, *decision.remarks)]
+    assert "2 of 3 peers are ready; etcd-c does not respond" in reasons

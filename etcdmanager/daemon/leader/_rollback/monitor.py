@@ -145,6 +145,7 @@ class RollbackMonitor:
                     detected_at=view.now,
                     served_revision=max(peer.etcd.revision for peer in view.serving_peers if peer.etcd),
                     members=tuple(peer.id for peer in view.serving_peers),
+                    former_members=tuple(member.name for member in state.manifest.members),
                 )
         return None
 

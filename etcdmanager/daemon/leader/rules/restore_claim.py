@@ -16,6 +16,7 @@ from etcdmanager.daemon.leader.rules.restore_refusals import (
     choose_version_for_command,
     select_restore_members,
 )
+from etcdmanager.daemon.leader.state._internal.unreachable import list_unreachable_members
 from etcdmanager.daemon.leader.state.view import DataDirState, Restoring
 from etcdmanager.etcd.quorum import quorum_size
 
@@ -116,7 +117,8 @@ def wait_for_restore_peers(view: Restoring) -> a.RuleResult:
         # upstream peers join as learners afterwards.
         required = min(required, max(1, sum(1 for p in view.seen.peers if p.is_ours)))
     if len(usable) < required:
-        unreachable = [f"{absent.id} does not respond" for absent in view.seen.absent]
+        names = {*(absent.id for absent in view.seen.absent), *list_unreachable_members(view.seen)}
+        unreachable = [f"{name} does not respond" for name in sorted(names)]
         damaged = [f"{p.id} has corrupt state: {p.problem}" for p in view.seen.peers if p.holds is DataDirState.DAMAGED]
         hints = [_CORRUPT_STATE_HINT] if damaged else []
         if unreachable or not damaged:

@@ -39,6 +39,8 @@ class Rollback:
     served_revision: Int64 = 0
     #: The members that have served the older data. Any other member may still have the writes.
     members: tuple[str, ...] = ()
+    #: The members of the history that has the writes, according to its backup.
+    former_members: tuple[str, ...] = ()
     #: The time at which a leader found etcd restored or with the writes again, or None if none has.
     undone_at: datetime | None = None
 
