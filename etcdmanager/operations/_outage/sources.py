@@ -53,7 +53,7 @@ class StoreFacts:
     rolled_back_to: int = 0
     #: The cluster tokens that have used the store.
     tokens: frozenset[str] = frozenset()
-    #: The members at the time of the newest backup.
+    #: The members at the time of the newest backup, and those from before a rollback.
     member_names: tuple[str, ...] = ()
     running_managers: frozenset[str] = frozenset()
     was_restored_recently: bool = False

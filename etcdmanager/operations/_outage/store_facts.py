@@ -33,8 +33,9 @@ def read_store_facts(backups: BackupStore, now: datetime) -> StoreFacts:
     sources = _read_sources(backups, receipt, now)
     newest = next((source.name for source in sources if not source.name.startswith("--") and source.revision), "")
     manifest = backups.read_manifest(newest) if newest else None
+    names = [member.name for member in manifest.members] if manifest else []
     return StoreFacts(
-        member_names=tuple(member.name for member in manifest.members) if manifest else (),
+        member_names=(*names, *(rollback.former_members if rollback else ())),
         sources=tuple({source.name: source for source in sources}.values()),
         abandoned=_build_rollback_source(rollback, now) if rollback else None,
         rolled_back_to=rollback.served_revision if rollback else 0,
