@@ -490,7 +490,8 @@ class SimulatedMachine:
             version=self.disk.version,
             revision=self.disk.revision,
             leader_id=self.last_known_leader if self.disk_fault == "hung" else leader_id,
-            raft_term=1,
+            # Terms are not counted, but a member that has missed an election is in an earlier one.
+            raft_term=0 if self.disk_fault == "hung" else 1,
             raft_index=self.disk.revision,
             raft_applied_index=self.disk.revision,
             db_size_bytes=1 << 20,
@@ -615,6 +616,7 @@ class SimulatedMachine:
             taken_at=now,
             reason=reason,
             cluster_id=life.id,
+            member_id=self.disk.member_id,
             revision=revision,
             keys=keys,
             gz_size_bytes=len(content),

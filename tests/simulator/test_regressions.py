@@ -17,6 +17,13 @@ from tests.simulator.scenario import LEADER, FaultScenario, ScenarioEvent, apply
 pytestmark = pytest.mark.extended
 
 REGRESSION_SCENARIOS = {
+    "raft leader with a hung disk is no rival of its successor": FaultScenario(
+        seed=924795516,
+        machines="abcde",
+        is_busy=True,
+        is_new=True,
+        events=(ScenarioEvent(2, "disk-hung", LEADER), ScenarioEvent(40, "wipe", "etcd-b")),
+    ),
     "raft leader is not asked to remove itself": FaultScenario(
         seed=116, machines="abcde", spare="x", events=(ScenarioEvent(90, "replace", LEADER),)
     ),
