@@ -17,6 +17,17 @@ from tests.simulator.scenario import LEADER, FaultScenario, ScenarioEvent, apply
 pytestmark = pytest.mark.extended
 
 REGRESSION_SCENARIOS = {
+    "leader does not act on what it saw before a slow search for expired backups": FaultScenario(
+        seed=924803860,
+        machines="abcde",
+        is_busy=False,
+        is_old=True,
+        store="immutable",
+        events=(
+            *(ScenarioEvent(1, "slow"), ScenarioEvent(1, "members", "1")),
+            *(ScenarioEvent(2, "store-overloaded"), ScenarioEvent(400, "boot", LEADER)),
+        ),
+    ),
     "raft leader with a hung disk is no rival of its successor": FaultScenario(
         seed=924795516,
         machines="abcde",

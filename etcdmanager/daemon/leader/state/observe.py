@@ -123,38 +123,37 @@ class ClusterObserver:
             else lambda: self._control.read_state(now, epoch=epoch, is_idle=was_idle)
         )
         described, stored, now = await self._read_peers_and_store(read_store, memory, now)
+        loop = asyncio.get_running_loop()
+        described_at = loop.time()
         if memory.watched is None and not store_away:
             memory.inherit_health_record(await asyncio.to_thread(self._control.read_health_record))
         memory.is_view_cached = stored.is_cached and not store_away
         if was_idle and not stored.is_cached:  # The doorbell has rung, perhaps because a command changed the backups.
             memory.invalidate_backup_listing()
-        peers, absent = described
-        control = stored.control
         documents = stored.documents
-        peers = mark_other_histories([mark_if_replaced(peer, control.replaced) for peer in peers])
-        control = replace(control, commands=_select_pending_commands(control, peers, handled=memory.answered))
+        (peers, absent), control = _combine(described, stored.control, memory)
+        versions = {} if store_away else await self._read_backups(memory, control, now, has_marker=documents.marker)
+        # A search for expired backups can take minutes in a slow store. No rule may act on a member's health from then.
+        if (waited := timedelta(seconds=loop.time() - described_at)) > DESCRIBE_TIMEOUT:
+            now += waited
+            (peers, absent), control = _combine(await self._describe_all_peers(memory, now), control, memory)
         members = await self._read_member_list(peers)
         peers = self._record_members(members, peers, memory, now)
         self._departed = _find_departed_peers(self._departed, absent, members, documents.spec)
         absent = tuple(absent_peer for absent_peer in absent if absent_peer.id not in self._departed)
         # If a restore is pending, probe unhealthy members immediately, because the leader must know which members the
         # restore will replace before it starts.
-        is_restore_pending = any(queued.claim is None and not queued.is_finished for queued in control.commands)
+        is_restore_pending = _is_restore_pending(control)
         probes = await self._probe_unhealthy_members(
             members or (), peers, memory, now, after=timedelta(0) if is_restore_pending else PROBE_AFTER
         )
         memory.record_probe_responses((probe.member_id for probe in probes if probe.answers_at), now)
         if members is None and is_restore_pending:
             probes = await self._probe_blank_peers(peers)
-        # Forming a cluster or starting a restore requires a fresh backup listing. A restore in progress does not, and
-        # listing a large store is slow while clients may be waiting.
-        is_idle = documents.marker and not control.commands and not control.requests and not control.member_requests
-        is_restoring = any(queued.claim is not None and not queued.is_finished for queued in control.commands)
-        if not store_away and not ((is_idle or is_restoring) and memory.is_backup_listing_fresh(now)):
-            await asyncio.to_thread(self._refresh_backup_listing, memory, control, now)
-        queue = _build_restore_queue(control)
-        if is_restore_pending and not store_away:
-            queue = await asyncio.to_thread(self._add_backup_versions, queue, {b.name for b in memory.backups})
+        queue = tuple(
+            replace(queued, backup_version=versions.get(queued.command.backup)) if queued.claim is None else queued
+            for queued in _build_restore_queue(control)
+        )
         view = ClusterView(
             cluster_name=self._dependencies.cluster_name,
             now=now,
@@ -244,17 +243,25 @@ class ClusterObserver:
         later = now + timedelta(seconds=loop.time() - started)
         return await self._describe_all_peers(memory, later), stored, later
 
-    def _add_backup_versions(
-        self, queue: Sequence[QueuedRestore], listed: Collection[str]
-    ) -> tuple[QueuedRestore, ...]:
-        def read(name: str) -> DataVersion | None:
-            # One unreadable backup must not cost the leader its view. The restore reports the error later.
-            return none_on_error(AgentError, lambda: read_data_version(self._dependencies.backups, name))
+    async def _read_backups(
+        self, memory: LeaderMemory, control: ControlStoreView, now: datetime, *, has_marker: bool
+    ) -> dict[str, DataVersion | None]:
+        """Refresh the backup listing if necessary, and return the version of each backup that awaits its restore."""
+        # Forming a cluster or starting a restore requires a fresh backup listing. A restore in progress does not, and
+        # listing a large store is slow while clients may be waiting.
+        is_idle = has_marker and not control.commands and not control.requests and not control.member_requests
+        is_restoring = any(queued.claim is not None and not queued.is_finished for queued in control.commands)
+        if not ((is_idle or is_restoring) and memory.is_backup_listing_fresh(now)):
+            await asyncio.to_thread(self._refresh_backup_listing, memory, control, now)
+        if not _is_restore_pending(control):
+            return {}
+        waiting = {queued.command.backup for queued in _build_restore_queue(control) if queued.claim is None}
+        listed = [backup.name for backup in memory.backups if backup.name in waiting]
+        return await asyncio.to_thread(lambda: {name: self._read_backup_version(name) for name in listed})
 
-        return tuple(
-            replace(q, backup_version=read(q.command.backup)) if q.claim is None and q.command.backup in listed else q
-            for q in queue
-        )
+    def _read_backup_version(self, name: str) -> DataVersion | None:
+        # One unreadable backup must not cost the leader its view. The restore reports the error later.
+        return none_on_error(AgentError, lambda: read_data_version(self._dependencies.backups, name))
 
     async def _query_cluster_version(self, view: ClusterView) -> Version | None:
         """Return etcd's cluster version if a rule needs it, and None otherwise.
@@ -431,6 +438,17 @@ class ClusterObserver:
         expired = (*backups.find_orphans(), *backups.find_expired(now, self._retention, protected=protected))
         memory.nothing_expired_at = None if expired else now
         return expired
+
+
+def _combine(described: _Peers, control: ControlStoreView, memory: LeaderMemory) -> tuple[_Peers, ControlStoreView]:
+    """Mark the peers whose data is not the cluster's, and drop the commands that the peers show to be executed."""
+    responding, absent = described
+    peers = mark_other_histories([mark_if_replaced(peer, control.replaced) for peer in responding])
+    return (peers, absent), replace(control, commands=_select_pending_commands(control, peers, handled=memory.answered))
+
+
+def _is_restore_pending(control: ControlStoreView) -> bool:
+    return any(queued.claim is None and not queued.is_finished for queued in control.commands)
 
 
 def _find_departed_peers(
