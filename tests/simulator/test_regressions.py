@@ -17,6 +17,17 @@ from tests.simulator.scenario import LEADER, FaultScenario, ScenarioEvent, apply
 pytestmark = pytest.mark.extended
 
 REGRESSION_SCENARIOS = {
+    "restore that runs before the superseding one does not take partly kept data for the latest state": FaultScenario(
+        seed=926173871,
+        machines="abc",
+        go="c",
+        is_busy=False,
+        keeps_latest=True,
+        events=(
+            *(ScenarioEvent(0, "discard"), ScenarioEvent(20, "apart", LEADER, begun=7)),
+            *(ScenarioEvent(20, "gone", LEADER, begun=3), ScenarioEvent(0, "supersede")),
+        ),
+    ),
     "leader does not act on what it saw before a slow search for expired backups": FaultScenario(
         seed=924803860,
         machines="abcde",

@@ -388,14 +388,16 @@ class RestoreExecutor:
             log.warning("failed to record the end of an attempt to keep objects: %s", error)
 
     def _find_data_with_latest_state(self, order: ActionContext, claim: RestoreClaim) -> ReplacedData | None:
-        """Return the replaced data, or None if it is that of a restore that was abandoned while it kept objects."""
-        superseded = next((q.supersedes for q in order.view.queue if q.command.name == claim.command), "")
-        stored = self._dependencies.control.read_claim(superseded) if superseded else None
-        if stored is None or claim.replaces is None:
-            return claim.replaces
-        earlier = stored.document
-        is_partial = earlier.token == claim.replaces.token and earlier.keeps_latest and earlier.kept is None
-        return None if is_partial else claim.replaces
+        """Return the replaced data, or None if it is that of a restore that was abandoned while it kept objects.
+
+        This restore need not be the superseding one, which waits behind any command that was queued before it.
+        """
+        if claim.replaces is None:
+            return None
+        stored = (self._dependencies.control.read_claim(q.supersedes) for q in order.view.queue if q.supersedes)
+        abandoned = (each.document for each in stored if each is not None)
+        partial_tokens = {earlier.token for earlier in abandoned if earlier.keeps_latest and earlier.kept is None}
+        return None if claim.replaces.token in partial_tokens else claim.replaces
 
     async def _open_restored(self, order: ActionContext, action: OpenRestored) -> None:
         request = m.ReconfigureRequest(quarantined=False, restored=True)
