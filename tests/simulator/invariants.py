@@ -42,6 +42,8 @@ _DETECTION_DELAY = 8.0
 _STALL_DELAY = 10.0
 #: Allowed delay, in seconds, between a decision and the moment at which its effect is checked.
 _SLACK = 60.0
+#: The store requests that a listing of the backups and a search for expired ones take, with days of backups.
+_LISTING_REQUESTS = 18
 #: Seconds for which two clusters may serve at once. A member that returns during a restore's commit serves the old data
 #: until the leader's next pass, and a lost request can delay that pass by ten seconds.
 FENCED_WITHIN = 20.0
@@ -302,8 +304,12 @@ class InvariantChecker:
         if me in self._world.store_delays and view is not None and view.store_away:
             return  # Until its first slow response arrives, the leader cannot tell a slow store from an outage.
         is_well = self._has_store(me) and self._now - self._without_store.get(me, 0.0) > _DETECTION_DELAY
-        if is_well and self._now - max(self._known_backups().values(), default=0.0) > _MAX_BACKUP_AGE + _SLACK:
+        if is_well and self._now - max(self._known_backups().values(), default=0.0) > self._get_max_age():
             self.record_violation(f"{what} without a recent backup")
+
+    def _get_max_age(self) -> float:
+        """Return the age limit of rule S5 at the time of a change. The leader applies it before listing backups."""
+        return _MAX_BACKUP_AGE + _SLACK + _LISTING_REQUESTS * max(self._world.store_delays.values(), default=0.0)
 
     def _has_store(self, name: str) -> bool:
         return self._world.can_reach_store(name) and not self._world.store_trouble
@@ -364,9 +370,9 @@ class InvariantChecker:
         """Check that a version change follows a recent backup (rule S5) and a recent hash comparison."""
         if etcd is None:
             return
-        if self._now - self._known_backups().get(etcd.id, 0.0) > _MAX_BACKUP_AGE + _SLACK:
+        if self._now - self._known_backups().get(etcd.id, 0.0) > self._get_max_age():
             self.record_violation(f"a version was changed without a recent backup: {machine.id}")
-        if len(etcd.rows) > 1 and self._now - self._compared > _MAX_BACKUP_AGE + _SLACK:
+        if len(etcd.rows) > 1 and self._now - self._compared > self._get_max_age():
             self.record_violation(f"a version was changed without a recent hash comparison: {machine.id}")
 
     def record_hash_comparison(self) -> None:

@@ -12,7 +12,15 @@ from tests.simulator import invariants
 from tests.simulator.cluster import make_running_cluster
 from tests.simulator.machines import EtcdGeneration, MachineDisk, make_etcd_node
 from tests.simulator.membership import MemberEntry
-from tests.simulator.scenario import LEADER, FaultScenario, ScenarioEvent, apply_event, describe_problems, run_scenario
+from tests.simulator.scenario import (
+    LEADER,
+    FaultScenario,
+    ScenarioEvent,
+    apply_event,
+    build_world,
+    describe_problems,
+    run_scenario,
+)
 
 pytestmark = pytest.mark.extended
 
@@ -26,17 +34,6 @@ REGRESSION_SCENARIOS = {
         events=(
             *(ScenarioEvent(0, "discard"), ScenarioEvent(20, "apart", LEADER, begun=7)),
             *(ScenarioEvent(20, "gone", LEADER, begun=3), ScenarioEvent(0, "supersede")),
-        ),
-    ),
-    "leader does not act on what it saw before a slow search for expired backups": FaultScenario(
-        seed=924803860,
-        machines="abcde",
-        is_busy=False,
-        is_old=True,
-        store="immutable",
-        events=(
-            *(ScenarioEvent(1, "slow"), ScenarioEvent(1, "members", "1")),
-            *(ScenarioEvent(2, "store-overloaded"), ScenarioEvent(400, "boot", LEADER)),
         ),
     ),
     "raft leader with a hung disk is no rival of its successor": FaultScenario(
@@ -675,5 +672,24 @@ def test_dead_voter_is_removed_so_that_wiped_member_can_rejoin() -> None:
         await world.run_for(15 * 60, hurry=3)
         rows = world.etcds["token-1"].rows.values()
         assert {row.name for row in rows if not row.is_learner} == {"etcd-b", "etcd-c", "etcd-d", "etcd-e"}
+
+    world.loop.run(scenario())
+
+
+@pytest.mark.parametrize("dies_after", range(0, 240, 40))
+def test_leader_notices_a_death_during_a_slow_search_for_expired_backups(dies_after: int) -> None:
+    world = build_world(FaultScenario(seed=1, machines="abc", is_busy=False, is_old=True, events=()))
+    world.overload_store(10, world.names)
+
+    async def scenario() -> None:
+        await world.run_for(90 + dies_after)
+        leader = world.leaders[world.holder][0]
+        follower = next(name for name in world.machines if name != world.holder)
+        apply_event(world, ScenarioEvent(0, "die", follower))
+        await world.run_for(40)  # After its view, a pass writes a few objects before it decides.
+        earlier = leader.news.view
+        while leader.news.view is earlier:
+            await world.run_for(1)
+        assert follower not in {peer.id for peer in leader.news.view.peers}
 
     world.loop.run(scenario())

@@ -134,20 +134,22 @@ class ClusterObserver:
         (peers, absent), control = _combine(described, stored.control, memory)
         versions = {} if store_away else await self._read_backups(memory, control, now, has_marker=documents.marker)
         # A search for expired backups can take minutes in a slow store. No rule may act on a member's health from then.
+        # The view keeps its time, or each backup and hash comparison would be too old for the change that it precedes.
+        seen_at = now
         if (waited := timedelta(seconds=loop.time() - described_at)) > DESCRIBE_TIMEOUT:
-            now += waited
-            (peers, absent), control = _combine(await self._describe_all_peers(memory, now), control, memory)
+            seen_at += waited
+            (peers, absent), control = _combine(await self._describe_all_peers(memory, seen_at), control, memory)
         members = await self._read_member_list(peers)
-        peers = self._record_members(members, peers, memory, now)
+        peers = self._record_members(members, peers, memory, seen_at)
         self._departed = _find_departed_peers(self._departed, absent, members, documents.spec)
         absent = tuple(absent_peer for absent_peer in absent if absent_peer.id not in self._departed)
         # If a restore is pending, probe unhealthy members immediately, because the leader must know which members the
         # restore will replace before it starts.
         is_restore_pending = _is_restore_pending(control)
         probes = await self._probe_unhealthy_members(
-            members or (), peers, memory, now, after=timedelta(0) if is_restore_pending else PROBE_AFTER
+            members or (), peers, memory, seen_at, after=timedelta(0) if is_restore_pending else PROBE_AFTER
         )
-        memory.record_probe_responses((probe.member_id for probe in probes if probe.answers_at), now)
+        memory.record_probe_responses((probe.member_id for probe in probes if probe.answers_at), seen_at)
         if members is None and is_restore_pending:
             probes = await self._probe_blank_peers(peers)
         queue = tuple(
