@@ -98,6 +98,16 @@ def test_backup_at_the_name_of_such_a_copy_has_the_same_content(run) -> None:
     assert run(f"diff NAME {json.loads(run(f'{line} {copy}')[1])['name']}")[0] == ExitCode.OK
 
 
+def test_backup_at_the_name_of_an_imported_backup_is_refused(run, tmp_path) -> None:
+    assert run(f"export-snapshot NAME {tmp_path / 'a.db'}")[0] == ExitCode.OK
+    imported = json.loads(run(f"add-backup {tmp_path / 'a.db'} --json")[1])["name"]
+
+    code, text = run(f"backup-now --at {imported} --binaries={etcd_binaries()}")
+
+    assert (code, "was imported" in text) == (ExitCode.USAGE, True)
+    assert run(f"restore-backup {imported} --plan --json")[1].count(imported)
+
+
 def test_backup_at_the_name_of_a_corrupt_backup_is_rebuilt_from_the_history(tmp_path, capsys) -> None:
     with recorded_etcd(tmp_path) as cluster:
         cluster.back_up()

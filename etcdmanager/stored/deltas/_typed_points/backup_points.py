@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import logging
 
+from agents.errors import SpecError
 from etcdmanager.stored.backups.formats.manifest import POINT_IN_TIME
 from etcdmanager.stored.backups.storage.store import BackupStore
+from etcdmanager.stored.control.backup_name import IMPORTED_SUFFIX
 from etcdmanager.stored.deltas.base_backups import iter_base_backups
 from etcdmanager.stored.deltas.chain import RestorePath, select_chain_backups
 from etcdmanager.stored.deltas.point_in_time import RestorePoint, RestorePointFinder
@@ -33,20 +35,33 @@ def find_backup_point(backups: BackupStore, name: str) -> RestorePoint | None:
 def find_point_at_backup_revision(backups: BackupStore, name: str) -> RestorePoint | None:
     """Return the point that rebuilds a backup's revision without that backup, which may be corrupt.
 
-    Return None if no delta chain of the backup's cluster had started when it was taken.
+    Return None if the backup records no revision, or no delta chain had started when it was taken.
 
     Raises:
         NotFoundError: If the backup does not exist, or the chain cannot restore its revision.
+        SpecError: If the recorded history is not that of the backup, so that its time would select other data.
     """
     listed = backups.resolve(name)
+    if listed.text.endswith(IMPORTED_SUFFIX):
+        raise _build_other_history_error(name, "was imported")
     manifest = backups.read_manifest(listed.text) if listed.has_manifest else None
     if manifest is None or not manifest.revision:
         return None
     chains = [chain for chain in DeltaStore(backups.store, backups.keys).list() if chain.started_at <= listed.taken_at]
+    if not chains:
+        return None
     # A point-in-time backup has the ID of a scratch etcd, and is named after its time in the history.
     if manifest.reason != POINT_IN_TIME:
         chains = [chain for chain in chains if manifest.is_from_cluster_id(chain.cluster_id)]
     if not chains:
-        return None
+        raise _build_other_history_error(name, "is of another etcd cluster than the deltas from before it")
     log.warning("taking revision %d from the recorded history, not from backup %s", manifest.revision, name)
     return RestorePointFinder(backups).find_by_revision(manifest.revision, in_chain=max(chains))
+
+
+def _build_other_history_error(name: str, reason: str) -> SpecError:
+    return SpecError(
+        f"cannot rebuild backup {name} from the recorded history, because it {reason}",
+        code="usage",
+        hint="use that backup directly, without --at",
+    )
