@@ -48,13 +48,14 @@ _QUIET_SECONDS = 6.0
 #: A difference from the expected state is final once the state has been unchanged for this long.
 _FINAL_DIFFERENCE_SECONDS = 60.0
 
-#: Store keys that are not compared: transient status, history for operators, the backup request that deltas make if no
-#: backup exists yet, and leftovers of a store probe, which the leader deletes later.
+#: Store keys that are not compared: transient status and heartbeats, history for operators, the backup request that
+#: deltas make if no backup exists yet, and leftovers of a store probe, which the leader deletes later.
 _NOT_COMPARED = (
     "_lock.json",
     "_status.json",
     "_leader.json",
     "_unhealthy.json",
+    "_doctor/heartbeat-",
     "_history/",
     "_requests/deltas-",
     PROBE_PREFIX,
