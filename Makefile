@@ -1,4 +1,6 @@
 # Every target installs what it needs. `make help` lists the targets marked "##", and `make help-all` adds those marked "#:".
+# The environment's PYTHON, if set, is the interpreter from which .venv is created. A nested make gets the other PYTHON.
+export BASE_PYTHON := $(or $(BASE_PYTHON),$(PYTHON))
 PYTHON := .venv/bin/python
 VENV   := .venv/.complete
 ETCD   := .cache/etcd/default/etcd
@@ -227,7 +229,7 @@ require-upstream:
 		{ echo "make: add etcd 3.6.14 to the cache (docs/design/testing.md)" >&2; exit 3; }
 
 $(VENV): packaging/requirements.txt pyproject.toml packaging/make-venv
-	packaging/make-venv
+	PYTHON='$(BASE_PYTHON)' packaging/make-venv
 	@touch $@
 
 $(MKDOCS): packaging/docs-requirements.txt | $(VENV)

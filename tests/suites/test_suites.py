@@ -39,6 +39,15 @@ def test_target_runs_its_whole_suite(suite: Suite) -> None:
     assert find_suite(suite.markers) == suite, "an earlier suite takes all of its tests"
 
 
+def test_make_creates_the_environment_with_the_python_that_the_user_sets() -> None:
+    """packaging/make-venv advises this variable if python3 is too old."""
+    environment = ("env", "--unset=BASE_PYTHON", "--unset=MAKEFLAGS", "PYTHON=/opt/python3.12")
+
+    commands = run(*environment, "make", "--dry-run", "--always-make", "test").stdout
+
+    assert set(re.findall(r"(.*) packaging/make-venv", commands)) == {"PYTHON='/opt/python3.12'"}
+
+
 def test_ci_names_exactly_the_suites_that_have_no_reason_to_be_omitted() -> None:
     words = re.findall(r"[\w-]+", re.sub(r"#.*", "", (ROOT / ".ci/run").read_text()))
 
