@@ -9,7 +9,7 @@ import pytest
 from etcdmanager.daemon.leader import decide
 from etcdmanager.daemon.leader.actions import Notice, Wait
 from tests.simulator import invariants
-from tests.simulator.cluster import make_running_cluster
+from tests.simulator.cluster import add_old_backups, make_running_cluster
 from tests.simulator.machines import EtcdGeneration, MachineDisk, make_etcd_node
 from tests.simulator.membership import MemberEntry
 from tests.simulator.scenario import (
@@ -693,3 +693,17 @@ def test_leader_notices_a_death_during_a_slow_search_for_expired_backups(dies_af
         assert follower not in {peer.id for peer in leader.news.view.peers}
 
     world.loop.run(scenario())
+
+
+def test_wiped_member_rejoins_although_listing_the_backups_takes_over_five_minutes() -> None:
+    """If the listing counted toward the age limit of rule S5, every new backup would be too old for the change."""
+    world = build_world(FaultScenario(seed=1, machines="abc", is_busy=False, is_old=True, events=()))
+    for _ in range(5):
+        add_old_backups(world)
+        world.loop.set_time(world.loop.time() + 400)
+    world.overload_store(14, world.names)
+    apply_event(world, ScenarioEvent(0, "wipe", "etcd-c"))
+
+    world.loop.run(world.run_for(60 * 60, hurry=3))
+
+    assert (describe_problems(world), world.broken) == ("", [])

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import shutil
 import time
 from dataclasses import dataclass
 
@@ -106,6 +107,17 @@ def test_backup_at_the_name_of_an_imported_backup_is_refused(run, tmp_path) -> N
 
     assert (code, "was imported" in text) == (ExitCode.USAGE, True)
     assert run(f"restore-backup {imported} --plan --json")[1].count(imported)
+
+
+def test_backup_at_the_name_of_another_clusters_backup_is_refused(recorded: Recorded, tmp_path, capsys) -> None:
+    with recorded_etcd(tmp_path) as other:
+        name = other.back_up()
+    store = shutil.copytree(recorded.url.removeprefix("file://"), tmp_path / "mixed")
+    shutil.copytree(other.store_directory / name, store / name, dirs_exist_ok=True)
+
+    code = run_command_line(["backup-now", f"--at={name}", f"--binaries={etcd_binaries()}", f"--backup-store={store}"])
+
+    assert (code, "is of another etcd cluster" in capsys.readouterr().err) == (ExitCode.USAGE, True)
 
 
 def test_backup_at_the_name_of_a_corrupt_backup_is_rebuilt_from_the_history(tmp_path, capsys) -> None:
