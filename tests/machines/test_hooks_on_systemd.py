@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import shlex
+import threading
 from datetime import timedelta
 
 import pytest
 
 from agents.clock import SystemClock
 from agents.host.protocol import CommandResult
+from agents.host.reading import list_names_if_exists, read_text_if_exists
 from agents.service.status import AgentStatus
 from nodeup.engine.converge import ConvergeResult, converge
 from nodeup.engine.graph import build_graph
@@ -63,13 +65,19 @@ KUBELET = (
 def _connected_host(machine: Machine) -> FakeHost:
     host = FakeHost()
     copied = set[str]()
+    lock = threading.Lock()
+
+    def copy_new_files() -> None:
+        units = (f"{UNITS}/{name}" for name in list_names_if_exists(host, UNITS))
+        for path in sorted({*units, "/etc/flags"} - copied):
+            if content := read_text_if_exists(host, path):
+                machine.run(f"printf %s {shlex.quote(content)} >/lib/$$ && mv /lib/$$ {shlex.quote(path)}")
+                copied.add(path)
 
     def systemctl(argv: tuple[str, ...]) -> CommandResult:
-        for path in (f"{UNITS}/{argv[-1]}", f"{UNITS}/each@.service", "/etc/flags"):
-            if path not in copied and host.stat(path) is not None:
-                content = shlex.quote(host.read(path).decode())
-                machine.run(f"printf %s {content} >/lib/$$ && mv /lib/$$ {shlex.quote(path)}")
-                copied.add(path)
+        # A reload must find every unit that was written before it, or systemd keeps the image's unit of that name.
+        with lock:
+            copy_new_files()
         result = machine.run(shlex.join(argv), check=False)
         return CommandResult(
             argv=argv, exit_code=result.returncode, stdout=result.stdout, stderr=result.stderr, duration=timedelta()
