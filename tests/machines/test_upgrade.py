@@ -71,6 +71,7 @@ def run_documented_commands(machine: Machine, heading: str) -> None:
 
 
 def wait_for_managers(machine: Machine) -> None:
+    """Wait for a healthy report of the leader. Commands read that report, which follows etcd by up to one pass."""
     for unit in UNITS:
         machine.wait_active(unit, 90)
     eventually(
@@ -81,12 +82,17 @@ def wait_for_managers(machine: Machine) -> None:
     )
 
 
+def wait_for_boot(node: ControlPlaneNode) -> None:
+    node.wait_until_running()
+    wait_for_managers(node.machine)
+
+
 def test_control_plane_upgrades_from_earlier_release_and_downgrades_again(
     light: ControlPlaneNode, executable: Path
 ) -> None:
     machine = light.machine
     light.boot()
-    light.wait_until_running()
+    wait_for_boot(light)
     etcdctl(machine, "main", "put /kept/released yes")
     etcd_manager(machine, "backup-now main")
     etcd_manager(machine, "keep latest")
@@ -113,7 +119,7 @@ def test_control_plane_upgrades_from_earlier_release_and_downgrades_again(
     etcd_manager(machine, f"restore-backup main {max(backups)} --discard-newer --yes --cluster {CLUSTER}")
     assert list_test_keys(machine) == ["/kept/released"]
     machine.reboot()
-    light.wait_until_running()
+    wait_for_boot(light)
     etcdctl(machine, "main", "put /kept/today yes")
     etcd_manager(machine, "backup-now main")
     member = read_etcd_ids(machine)
