@@ -239,6 +239,8 @@ class SimulatedMachine:
         self.is_full = False
         #: The request type that this machine always refuses, or "".
         self.refuses = ""
+        #: The peers that etcd has marked as inactive, although raft reaches them. Seen with etcd 3.5.16.
+        self.inactive_peers = frozenset[str]()
         #: True if the disk returns different data than was written.
         self.lies = False
         #: True if each attempt to keep objects fails after its first batches.
@@ -972,8 +974,9 @@ class SimulatedEtcdClient:
                 raise ConflictError("member exists", code="etcd-member-exists")
             if any(r.is_learner for r in etcd.rows.values()):
                 raise ConflictError("too many learner members in cluster", code="etcd-too-many-learners")
-            if any(not r.is_learner and r.name not in group for r in etcd.rows.values()):
-                raise TransientError("etcdserver: unhealthy cluster", code="etcd-unhealthy")
+            connected = group - self._world.machines[self._peer].inactive_peers
+            if any(not r.is_learner and r.name not in connected for r in etcd.rows.values()):
+                raise TransientError("etcdserver: unhealthy cluster", code="etcd-unhealthy-cluster")
             self._world.invariants.check_member_addition(self._me)
             number = self._world.next_id()
             etcd.rows[number] = MemberEntry(number, "", tuple(peer_urls), is_learner=True)
@@ -1003,15 +1006,16 @@ class SimulatedEtcdClient:
                 # A real etcd stops when it applies its own removal, and may fail the request with "server stopped".
                 self._world.invariants.record_violation(f"a member was asked to remove itself: {row.name}")
             voters = [r for r in etcd.rows.values() if not r.is_learner]
-            active = sum(1 for r in voters if r.name in group)
+            connected = group - self._world.machines[self._peer].inactive_peers
+            active = sum(1 for r in voters if r.name in connected)
             if (
                 not row.is_learner
-                and row.name in group
+                and row.name in connected
                 and active - 1 < quorum_size(len(voters))
                 and len(voters) > 1
                 and active < len(voters)
             ):
-                raise TransientError("etcdserver: unhealthy cluster", code="etcd-unhealthy")
+                raise TransientError("etcdserver: unhealthy cluster", code="etcd-unhealthy-cluster")
             etcd.remove(Removal(member_id=member_id))
 
         await self._change_membership(remove, deadline)

@@ -25,6 +25,7 @@ from etcdmanager.config.spec import EtcdNode
 from etcdmanager.daemon.leader import actions as a
 from etcdmanager.daemon.leader._internal.stall_actions import MoveRaftLeaderAway
 from etcdmanager.daemon.leader.dependencies import LeaderDependencies
+from etcdmanager.daemon.leader.execution._internal.member_changes import send_member_change
 from etcdmanager.daemon.leader.execution.maintenance import MaintenanceExecutor
 from etcdmanager.daemon.leader.execution.member_calls import (
     SHORT_TIMEOUT,
@@ -260,8 +261,12 @@ class ActionExecutor:
             # etcd stops when it applies its own removal, so it may fail the request although the member is gone.
             recipient = staying[0]
         try:
-            await self._calls.get_etcd_client(recipient).remove(
-                action.member_id, deadline=order.authority.limit_deadline(SHORT_TIMEOUT)
+            await send_member_change(
+                lambda member: self._calls.get_etcd_client(member).remove(
+                    action.member_id, deadline=order.authority.limit_deadline(SHORT_TIMEOUT)
+                ),
+                recipient,
+                staying,
             )
         except NotFoundError:
             log.info("member %x was already removed", action.member_id)
@@ -333,8 +338,12 @@ class ActionExecutor:
         )
         await self._calls.send_join_request(order, name, prepare)
         if list_first:
-            await self._calls.get_etcd_client(serving).add_learner(
-                peer.node.peer_urls, deadline=order.authority.limit_deadline(SHORT_TIMEOUT)
+            await send_member_change(
+                lambda member: self._calls.get_etcd_client(member).add_learner(
+                    peer.node.peer_urls, deadline=order.authority.limit_deadline(SHORT_TIMEOUT)
+                ),
+                serving,
+                order.view.serving_peers,
             )
         await self._calls.send_join_request(order, name, replace(prepare, phase=m.JoinPhase.JOIN_EXISTING))
 
