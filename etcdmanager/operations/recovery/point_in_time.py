@@ -167,7 +167,7 @@ def find_requested_point(request: PointRequest, target: Target) -> RestorePoint:
     if name := get_backup_name(at):
         if point := find_backup_point(target.backups, name) or find_point_at_backup_revision(target.backups, name):
             return point
-        log.warning("using the time in the name %s, at which the data may differ: no deltas have its revision", name)
+        log.warning("using the time in the name %s, at which the data may differ: cannot locate its revision", name)
     if is_latest_alias(at):
         if (point := find_latest_point(target.backups).point) is None:
             raise NotFoundError(
