@@ -20,8 +20,7 @@ def install_kernel(cluster: Cluster, instance: Any) -> None:
 def assert_only_pending_node_reboots_within_window(workstation: Workstation) -> None:
     cluster = workstation.cluster
     run = workstation.run
-    # The default soak covers the time that a rebooted node takes to clear its condition (docs/how-to/reboots.md).
-    command = ("nodeup", "rollout", "--reboot-if-needed", "--yes", "--cluster", CLUSTER)
+    command = ("nodeup", "rollout", "--reboot-if-needed", "--soak", "0", "--yes", "--cluster", CLUSTER)
     run("kubectl", "wait", "nodes", "--all", "--for=condition=RebootRequired=false", "--timeout=2m")
     assert "No node needs a reboot." in run(*command)
     worker = cluster.instances(WORKER_GROUP)[-1]

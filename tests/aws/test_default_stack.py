@@ -115,7 +115,7 @@ def test_rollout_reboots_every_machine(cluster: Cluster, workstation: Workstatio
     workstation.run("kubectl", "wait", "nodes", "--all", "--for=condition=RebootRequired", "--timeout=3m")
 
     # Only this kind of rollout includes Karpenter's machines.
-    workstation.run("nodeup", "rollout", "--reboot-if-needed", *YES)
+    workstation.run("nodeup", "rollout", "--reboot-if-needed", "--soak", "0", *YES)
 
     after = list_boots(cluster)
     assert after.keys() == boots.keys()

@@ -101,10 +101,12 @@ class Cluster:
 
 
 @contextmanager
-def running_components(machine: NodeMachine, name: str, *, role: str = "Node", **settings: Any) -> Iterator[None]:
+def running_components(
+    machine: NodeMachine, name: str, *, role: str = "Node", interval: timedelta = INTERVAL, **settings: Any
+) -> Iterator[None]:
     """Run a node's components, and check that they stop although their watches are still open."""
     config = ProtokubeConfig(
-        cluster_name="c", node_name=name, role=role, health=HealthSettings(interval=INTERVAL), **settings
+        cluster_name="c", node_name=name, role=role, health=HealthSettings(interval=interval), **settings
     )
     components = build_components(config, machine.host, SystemClock(), {})
     stopping = threading.Event()

@@ -11,6 +11,7 @@ import asyncio
 import time
 from collections.abc import Iterator
 from dataclasses import replace
+from datetime import timedelta
 
 import pytest
 
@@ -77,6 +78,19 @@ def test_idle_node_sends_one_watch_and_writes_nothing_after_a_restart(cluster: C
         wait_for_checks(machine, 20)
     assert cluster.list_requests("idle") == [*before, "list nodes", "watch nodes"]
     assert machine.starts == []
+
+
+def test_rebooted_node_clears_its_pending_reboot_before_the_next_pass(cluster: Cluster, monkeypatch) -> None:
+    monkeypatch.setattr("protokube.health.controller._POLL_INTERVAL", timedelta(hours=1))
+    machine = cluster.add_node("rebooted")
+    write_applied(machine, APPLIED)  # The patch that reports this competes with that of the condition.
+    stale = {"status": {"conditions": [{"type": annotations.REBOOT_CONDITION, "status": "True"}]}}
+    cluster.api.patch(f"{NODES_PATH}/rebooted/status", stale)
+
+    with running_components(machine, "rebooted", interval=timedelta(hours=2)):
+        wait_until(
+            lambda: cluster.get_conditions("rebooted")[annotations.REBOOT_CONDITION]["status"] == "False", within=20
+        )
 
 
 def test_keys_are_reported_although_the_previous_release_published_the_upgrade(cluster: Cluster) -> None:
