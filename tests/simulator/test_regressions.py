@@ -711,14 +711,13 @@ def test_wiped_member_rejoins_although_listing_the_backups_takes_over_five_minut
 
 
 @pytest.mark.parametrize(("mistaken", "inactive"), list(permutations(("etcd-a", "etcd-b"))))
-@pytest.mark.parametrize("event", [ScenarioEvent(0, "wipe", "etcd-c"), ScenarioEvent(0, "members", "1")])
-def test_members_change_although_one_etcd_has_marked_a_healthy_peer_as_inactive(event, mistaken, inactive) -> None:
+def test_wiped_member_rejoins_although_one_etcd_has_marked_a_healthy_peer_as_inactive(mistaken, inactive) -> None:
     world = make_running_cluster("abc")
     world.machines[mistaken].inactive_peers = frozenset({inactive})
 
     async def scenario() -> None:
         await world.run_for(5)
-        apply_event(world, event)
+        apply_event(world, ScenarioEvent(0, "wipe", "etcd-c"))
         await world.run_for(15 * 60, hurry=3)
 
     world.loop.run(scenario())

@@ -25,7 +25,6 @@ from etcdmanager.config.spec import EtcdNode
 from etcdmanager.daemon.leader import actions as a
 from etcdmanager.daemon.leader._internal.stall_actions import MoveRaftLeaderAway
 from etcdmanager.daemon.leader.dependencies import LeaderDependencies
-from etcdmanager.daemon.leader.execution._internal.member_changes import send_member_change
 from etcdmanager.daemon.leader.execution.maintenance import MaintenanceExecutor
 from etcdmanager.daemon.leader.execution.member_calls import (
     SHORT_TIMEOUT,
@@ -261,12 +260,8 @@ class ActionExecutor:
             # etcd stops when it applies its own removal, so it may fail the request although the member is gone.
             recipient = staying[0]
         try:
-            await send_member_change(
-                lambda member: self._calls.get_etcd_client(member).remove(
-                    action.member_id, deadline=order.authority.limit_deadline(SHORT_TIMEOUT)
-                ),
-                recipient,
-                staying,
+            await self._calls.get_etcd_client(recipient).remove(
+                action.member_id, deadline=order.authority.limit_deadline(SHORT_TIMEOUT)
             )
         except NotFoundError:
             log.info("member %x was already removed", action.member_id)
@@ -338,14 +333,28 @@ class ActionExecutor:
         )
         await self._calls.send_join_request(order, name, prepare)
         if list_first:
-            await send_member_change(
-                lambda member: self._calls.get_etcd_client(member).add_learner(
-                    peer.node.peer_urls, deadline=order.authority.limit_deadline(SHORT_TIMEOUT)
-                ),
-                serving,
-                order.view.serving_peers,
-            )
+            await self._list_learner(order, peer, preferred=serving)
         await self._calls.send_join_request(order, name, replace(prepare, phase=m.JoinPhase.JOIN_EXISTING))
+
+    async def _list_learner(self, order: ActionContext, learner: ObservedPeer, *, preferred: ObservedPeer) -> None:
+        """Add a learner through the first serving member that does not report an unhealthy cluster.
+
+        A member judges by its own connections. After a network fault, one dial that times out late can leave a
+        connected peer marked as inactive until etcd restarts. A removal has no such fallback, because that mark would
+        make a member accept a removal that the others rightly refuse.
+        """
+        members = [preferred, *(peer for peer in order.view.serving_peers if peer is not preferred)]
+        for member in members:
+            try:
+                await self._calls.get_etcd_client(member).add_learner(
+                    learner.node.peer_urls, deadline=order.authority.limit_deadline(SHORT_TIMEOUT)
+                )
+            except TransientError as error:
+                if error.code != "etcd-unhealthy-cluster" or member is members[-1]:
+                    raise
+                log.info("%s refused the learner, asking another member: %s", member.id, error)
+            else:
+                return
 
 
 def _member_to_node(member: Member) -> EtcdNode:
