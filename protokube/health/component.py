@@ -31,15 +31,10 @@ class HealthComponent:
         self._controller = HealthController(
             host, clock, environment, interval=settings.interval, get_node=lambda: node_watch.node
         )
-        # After a reboot, the Node has the conditions of the last boot, and a rollout reads them within seconds. So a
-        # pass that had no Node yet, or whose patch met a newer one, is repeated as soon as the watch reports it.
-        self._changed = threading.Event()
-        node_watch.subscribe(self._changed.set)
 
     async def run(self, daemon: Daemon) -> None:
         """Reconcile until `daemon.stopping` is set. A running check only reads, so systemd may kill it on exit."""
         await run_in_background(daemon, self.name, self._reconcile_until)
-        self._changed.set()
 
     def tell(self) -> ComponentStatus:
         """Return the results of the last check. The node's problems do not make protokube itself unhealthy."""
@@ -47,5 +42,4 @@ class HealthComponent:
 
     def _reconcile_until(self, stopping: threading.Event) -> None:
         while not stopping.is_set():
-            self._changed.clear()
-            self._changed.wait(self._controller.reconcile().total_seconds())
+            stopping.wait(self._controller.reconcile().total_seconds())

@@ -43,6 +43,9 @@ log = logging.getLogger(__name__)
 
 #: Interval for comparing the last result with the Node, which needs no request.
 _POLL_INTERVAL = timedelta(seconds=10)
+#: Interval while the Node is unknown or lacks a result. After a reboot, it has the conditions of the last boot, and a
+#: rollout reads them within seconds. An accepted patch ends this pace, so two writers cannot flood the API server.
+_CATCH_UP_INTERVAL = timedelta(seconds=0.5)
 #: Interval for asking the package database about a pending reboot. The marker file is noticed in every pass.
 _REBOOT_INTERVAL = timedelta(minutes=1)
 #: The API server requires this namespace for Events about objects that have no namespace.
@@ -82,9 +85,10 @@ class HealthController:
         elif self._clock.monotonic() >= self._next_check:
             self._schedule_check(self._check_node())
         self._check_reboot()
+        is_published = False
         if (node := self._get_node()) is not None:
             self._conditions |= build_pending_conditions(node, [step.id for step in read_pending_steps(self._host)])
-            self._publish_changes(node)
+            is_published = self._publish_changes(node)
         conditions = [
             {"type": kind, "status": condition.status, "reason": condition.reason, "message": condition.message}
             for kind, condition in self._conditions.items()
@@ -96,7 +100,7 @@ class HealthController:
                 "reportError": self._writer.error,
             }
         )
-        return min(_POLL_INTERVAL, self._interval / 2)
+        return min(_POLL_INTERVAL if is_published else _CATCH_UP_INTERVAL, self._interval / 2)
 
     def _check_node(self) -> CheckTrigger:
         """Run the checks, and keep their results unless nodeup was changing the machine at the same time."""
@@ -139,13 +143,14 @@ class HealthController:
     def _check_problems(self) -> NodeCondition:
         return build_problem_condition(list_findings(self._host, self._nodeup))
 
-    def _publish_changes(self, node: LocalNode) -> None:
+    def _publish_changes(self, node: LocalNode) -> bool:
+        """Patch the conditions that differ, and return True if the Node has all results."""
         if not (changes := select_changes(node, self._conditions)):
-            return
+            return True
         now = self._clock.now()
         path = f"{NODES_PATH}/{node.name}/status"
         if not self._writer.patch(node, path, build_status_patch(node, changes, now), PatchType.STRATEGIC):
-            return
+            return False
         for kind, condition in changes.items():
             log.info("set Node condition %s to %s: %s", kind, condition.status, condition.message)
         try:
@@ -154,6 +159,7 @@ class HealthController:
                     api.create(_EVENTS_PATH, event)
         except AgentError as error:
             log.warning("failed to create an Event for the Node's new conditions: %s", error)
+        return True
 
     def _has_task(self) -> bool:
         return bool(describe_unfinished_task(self._host, self._get_node()))

@@ -21,7 +21,9 @@ from protokube.health.conditions import (
     make_publishable,
     select_changes,
 )
+from protokube.health.controller import HealthController
 from protokube.watch.node import LocalNode
+from protokube.watch.writer import NodeWriter
 from tests.fakes.clock import FakeClock
 from tests.protokube.health.fake_machine import MINUTE, Machine
 from tests.protokube.node_machine import DOCTOR, FULL_DISK, NODEUP
@@ -128,3 +130,10 @@ def test_pending_steps_are_a_condition_from_the_first_one_on() -> None:
     assert conditions["ConfigurationPending"].status == "True"
     assert "package:chrony" in conditions["ConfigurationPending"].message
     assert build_pending_conditions(replace(NODE, conditions=conditions), [])["ConfigurationPending"].status == "False"
+
+
+def test_accepted_patch_is_not_repeated_at_once_if_another_writer_reverts_it(monkeypatch) -> None:
+    monkeypatch.setattr(NodeWriter, "patch", lambda *_: True)
+    controller = HealthController(Machine().host, FakeClock(), {}, interval=10 * MINUTE, get_node=lambda: NODE)
+
+    assert controller.reconcile().total_seconds() == 10
