@@ -39,7 +39,7 @@ from tests.fakes.leader import run_fake_leader
 from tests.support.kube_api_server import PROGRAM, require_program, running_api_server_on
 from tests.support.managers import ManagerGroup, manager_group, write_etcd_credentials, write_node_config
 from tests.support.recorded_cluster import CLUSTER_NAME, recorded_etcd
-from tests.support.waiting import wait_until
+from tests.support.waiting import scale, wait_until
 
 pytestmark = [pytest.mark.etcd, pytest.mark.kubernetes]
 YES = ("--yes", "--cluster", "store", "--discard-newer", "--again")
@@ -376,7 +376,7 @@ def test_deleted_objects_are_found_in_lists_of_metadata(cluster: Cluster) -> Non
 
 @pytest.mark.slow
 def test_exact_restore_reports_stale_objects_and_its_undo_ends_ready(cluster: Cluster) -> None:
-    words = ("--exact", "--json", "--timeout", "30s", *cluster.on_node)
+    words = ("--exact", "--json", "--timeout", f"{scale(30):.0f}s", *cluster.on_node)
     result = json.loads(cluster.run("restore-backup", cluster.backup, *YES, *words))
     undone = cluster.run("restore-backup", result["preRestoreBackup"], *YES, "--exact", kubeconfig=cluster.kubeconfig)
 

@@ -260,7 +260,7 @@ def test_restore_that_loses_quorum_after_replacing_data_can_be_superseded_by_new
         assert refused.returncode == ExitCode.BUSY, refused.stderr
         assert "--supersede" in refused.stderr
         # Members can be declared gone only after the leader reports them as unreachable.
-        await group.until(lambda: not any(name in list_responding_members(group) for name in lost), within=60)
+        await group.until(lambda: list_unreachable_members(group) == set(lost), within=60)
         done = await run_etcd_manager(group, *words, "--supersede")
         assert done.returncode == ExitCode.OK, done.stderr + group.logs()
         assert await read_value(group, survivor) == b"good"
@@ -272,7 +272,7 @@ def test_restore_that_loses_quorum_after_replacing_data_can_be_superseded_by_new
         asyncio.run(scenario(group))
 
 
-def list_responding_members(group: ManagerGroup) -> set[str]:
-    """Return the members that respond according to the leader's report."""
+def list_unreachable_members(group: ManagerGroup) -> set[str]:
+    """Return the members that do not respond according to the leader's report, which at first has no members."""
     rows = read_report(group.store, "main").members
-    return {row.name for row in rows if row.answers}
+    return {row.name for row in rows if not row.answers}

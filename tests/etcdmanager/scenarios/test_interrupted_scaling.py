@@ -67,12 +67,12 @@ def test_unreachable_new_member_stays_learner_until_network_heals(tmp_path: Path
 async def has_join_reached(group: ManagerGroup, moment: str) -> bool:
     """Return whether the third member's join has reached this stage.
 
-    A member that has joined may already be a voter when it is polled.
+    A poll can miss a stage, so every later stage counts too.
     """
     found = await group.members("etcd-a")
     match moment:
         case "listed":
-            return any(m.is_learner for m in found)
+            return len(found) == 3
         case "joined":
             return any(m.name == "etcd-c" for m in found)
         case _:
