@@ -8,6 +8,7 @@ from __future__ import annotations
 import os
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime, timedelta
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -17,6 +18,7 @@ from agents.stores.local import LocalStore
 from agents.stores.memory import MemoryStore
 from agents.values.backup_layout import KEEP, MANIFEST, META, SNAPSHOT
 from etcdmanager.daemon.leader.state.backup_stats import find_latest_backups
+from etcdmanager.operations.backup_admin.verify import verify_in_parallel, verify_stored_backup
 from etcdmanager.operations.restore.backup_choice import find_backup_before
 from etcdmanager.stored.backups.formats.encryption import parse_keys
 from etcdmanager.stored.backups.storage.details import read_backup_details
@@ -34,7 +36,7 @@ from etcdmanager.stored.replication.secondary_store import SecondaryStore
 from tests.etcdmanager.stored.deltas.windows import list_revision_windows
 from tests.fakes.leader import make_upstream_meta
 from tests.fakes.store_faults import Fault, FaultyStore
-from tests.support.snapshot import manifest, snapshot
+from tests.support.snapshot import manifest, sample_backups, snapshot
 
 pytestmark = pytest.mark.extended
 
@@ -289,3 +291,17 @@ def test_cluster_created_and_member_health_files_cause_no_error_if_moved_to_arch
 
     assert control.is_created()
     assert control.read_unhealthy_members() is None
+
+
+def test_manifest_that_fails_to_load_spoils_only_its_own_verification(tmp_path: Path) -> None:
+    sample = sample_backups(tmp_path / "store")
+    store = FaultyStore(LocalStore(sample.directory))
+    backups = BackupStore(store)
+    listed = backups.list()
+    store.plan.add(Fault(key=f"{sample.oldest}/{MANIFEST}", times=1000))
+    verify = partial(verify_stored_backup, backups, deep=None, scratch=tmp_path, should_record=False, report=print)
+
+    outcomes = verify_in_parallel(lambda backup: verify(backup.text), backups, listed, tmp_path)
+
+    assert [outcome.name for outcome in outcomes if outcome.verified] == [sample.bare, sample.newest]
+    assert [(outcome.name, outcome.is_corrupt) for outcome in outcomes if outcome.error] == [(sample.oldest, False)]
