@@ -111,6 +111,16 @@ def test_tar_and_tarfile_read_long_names_and_values_of_any_size(length: int) -> 
     assert (unpacked.stdout, unpacked.stderr) == (value + b"last", b"")
 
 
+def test_tar_unpacks_keys_that_end_with_a_slash(tmp_path: Path) -> None:
+    file = io.BytesIO()
+    write_archive(InMemoryKeyspace({b"/": b"1", b"/service/": b"2", b"/service/leader": b"3"}), b"", file)
+
+    subprocess.run(["tar", "-xz", "-C", tmp_path], input=file.getvalue(), check=True)
+
+    files = {str(path.relative_to(tmp_path)): path.read_bytes() for path in tmp_path.rglob("*") if path.is_file()}
+    assert files == {"%2F": b"1", "service%2F": b"2", "service/leader": b"3"}
+
+
 def test_text_dump_prints_key_and_value_without_leading_slash() -> None:
     file = io.BytesIO()
     assert write_text(KEYS, b"", file) == 5

@@ -5,9 +5,9 @@
                                  registry/pods/default/a  0644, the value
     text                         registry/pods/default/a => the value, and a newline
 
-Names and modes follow pkg/etcd/dump in upstream etcd-manager. Upstream exits on a key without a leading slash, while
-this module writes such a key like any other. As in upstream, timestamps and owners are zero, so the same backup always
-produces the same archive.
+Names and modes follow pkg/etcd/dump in upstream etcd-manager. Upstream exits on a key that does not start with a slash,
+or that ends with one. This module writes both. A final slash becomes `%2F`, or tar would see a directory.
+As in upstream, timestamps and owners are zero, so the same backup always produces the same archive.
 """
 
 from __future__ import annotations
@@ -58,13 +58,14 @@ def _iter_tar_entries(keys: Keyspace, names: Iterable[bytes]) -> Iterator[bytes]
     written_directories: set[bytes] = set()
     previous_parent = b""
     for key in names:
-        if (parent := key.rpartition(b"/")[0]) != previous_parent:
+        name = key[:-1] + b"%2F" if key.endswith(b"/") else key
+        if (parent := name.rpartition(b"/")[0]) != previous_parent:
             previous_parent = parent
             for directory in _list_directories(parent):
                 if directory not in written_directories:
                     written_directories.add(directory)
                     yield _encode_tar_entry(directory + b"/", tarfile.DIRTYPE, b"")
-        yield _encode_tar_entry(key.removeprefix(b"/"), tarfile.REGTYPE, keys.get(key).value)
+        yield _encode_tar_entry(name.removeprefix(b"/"), tarfile.REGTYPE, keys.get(key).value)
 
 
 def _list_directories(path: bytes) -> list[bytes]:
