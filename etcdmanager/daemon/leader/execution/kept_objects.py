@@ -52,10 +52,12 @@ async def request_rehearsal(
     return await connection.keep_latest(request, order.authority.header, deadline=REHEARSAL_TIMEOUT)
 
 
-async def shrink_database(calls: MemberCalls, order: ActionContext, name: str, *, revision: int) -> None:
+async def shrink_database(
+    calls: MemberCalls, order: ActionContext, name: str, claim: RestoreClaim, *, revision: int
+) -> None:
     """Drop a restored member's history before `revision` if its file is nearly full. A failure is only logged."""
     peer = order.get_peer(name)
-    if not needs_shrinking(peer):
+    if (claim.token, name) in order.memory.shrunk or not needs_shrinking(peer, claim):
         return
     log.info("compacting and defragmenting %s, because its restored database nearly fills the quota", name)
     order.authority.require_valid()
@@ -64,6 +66,7 @@ async def shrink_database(calls: MemberCalls, order: ActionContext, name: str, *
         # etcd 3.4 cannot hash a compacted revision, and the verification of `revision` may be repeated.
         with suppress(NotFoundError):
             await calls.get_etcd_client(peer).compact(revision - 1, physical=True, deadline=DEFRAGMENT_TIMEOUT)
+        order.memory.shrunk.add((claim.token, name))
         await calls.get_connection(name).defragment(order.authority.header, deadline=DEFRAGMENT_TIMEOUT)
     except AgentError as error:
         log.warning("failed to shrink the restored database of %s: %s", name, error)

@@ -432,7 +432,7 @@ class RestoreExecutor:
                 ),
                 code="restored-differs-from-backup",
             )
-        await asyncio.gather(*(shrink_database(self._calls, order, peer, revision=revision) for peer in clients))
+        await asyncio.gather(*(shrink_database(self._calls, order, peer, claim, revision=revision) for peer in clients))
         first_client = next(iter(clients.values()))
         await disarm_inherited_alarms(first_client)
         try:

@@ -26,6 +26,7 @@ from etcdmanager.daemon.leader.rules.restore_peers import (
     has_switched_to_restored_data,
 )
 from etcdmanager.daemon.leader.rules.restore_refusals import MAX_ATTEMPTS
+from etcdmanager.daemon.leader.rules.space import has_room_for_writes
 from etcdmanager.daemon.leader.state.view import ObservedPeer, Restoring
 from etcdmanager.etcd.quorum import quorum_size
 from etcdmanager.peering.kept import KEEP_STEPS, TIMEOUT_CODE, KeptObjects, NoResultError
@@ -38,7 +39,7 @@ _KEEP_DEADLINE = timedelta(minutes=10)
 REHEARSAL_TIMEOUT = timedelta(minutes=2)
 #: A failure to write the claim is no reason to give up, because giving up needs the same write.
 UNRECORDED_CODE = "keep-not-recorded"
-#: A restored database file that takes this much of the quota is shrunk before anything is written. It can be mostly
+#: A restored database file that takes this much of the quota is shrunk before objects are kept. It can be mostly
 #: history, above all after a replay of deltas, which has none of the source's compactions.
 _NEARLY_FULL_FRACTION = 0.8
 _LAST_STEP = len(KEEP_STEPS) - 1
@@ -131,10 +132,17 @@ def will_keep_objects(view: Restoring) -> bool:
     return view.queued.keep_latest and can_keep
 
 
-def needs_shrinking(peer: ObservedPeer) -> bool:
-    """Return True if the member's restored database may be too large to accept writes."""
-    etcd = peer.etcd
-    return etcd is not None and 0 < _NEARLY_FULL_FRACTION * etcd.quota_bytes <= etcd.db_size_bytes
+def needs_shrinking(peer: ObservedPeer, claim: RestoreClaim) -> bool:
+    """Return True if the member's restored database is too large for the first writes.
+
+    All members are shrunk at once, and serve nothing meanwhile. A restore that keeps no objects has already admitted
+    the clients, so it does that only if they cannot write anyway.
+    """
+    if peer.etcd is None or not peer.etcd.quota_bytes:
+        return False
+    if claim.keeps_latest:
+        return peer.etcd.db_size_bytes >= _NEARLY_FULL_FRACTION * peer.etcd.quota_bytes
+    return not has_room_for_writes(peer)
 
 
 def bound_rehearsal_time(claim: RestoreClaim) -> timedelta:

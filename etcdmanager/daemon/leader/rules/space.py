@@ -117,7 +117,7 @@ def relieve_nospace(view: Running) -> RuleResult:
         and (p.id not in done or now - done[p.id] > _MIN_DEFRAGMENT_GAP)
     )
     result = plan_defragmentation(view, large) if large else None
-    if not isinstance(result, Defragment) and all(_has_room_for_writes(p) for p in serving):
+    if not isinstance(result, Defragment) and all(has_room_for_writes(p) for p in serving):
         return Disarm(alarms=raised)
     return result or _report_nospace(view)
 
@@ -236,7 +236,7 @@ def _has_quota_headroom(peer: ObservedPeer) -> bool:
     return quota - _get_db_size(peer) >= max(_QUOTA_HEADROOM_FRACTION * quota, min(_QUOTA_HEADROOM_BYTES, quota / 2))
 
 
-def _has_room_for_writes(peer: ObservedPeer) -> bool:
+def has_room_for_writes(peer: ObservedPeer) -> bool:
     """Return True if the next requests would not raise the alarm again."""
     quota = _get_quota(peer)
     return quota - _get_db_size(peer) >= min(_QUOTA_HEADROOM_BYTES, _LAST_HEADROOM_FRACTION * quota)

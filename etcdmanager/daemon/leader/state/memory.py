@@ -115,6 +115,9 @@ class LeaderMemory:
     #: The state of this leader's attempts to keep objects, by cluster token. It takes precedence over the claim, which
     #: shows a crash if the store has failed since an attempt began.
     keep_progress: dict[str, KeepProgress] = field(default_factory=dict)
+    #: Pairs of a restore's cluster token and a member that was asked to defragment for it. A slow defragmentation makes
+    #: the verification fail, and its repetition must not start another one.
+    shrunk: set[tuple[str, str]] = field(default_factory=set)
     #: State used by the version change and maintenance rules.
     maintenance: MaintenanceState = field(default_factory=MaintenanceState)
 
