@@ -35,7 +35,7 @@ from tests.etcdmanager.maintenance_setup import FAST_MAINTENANCE_ENV, corrupt_va
 from tests.etcdmanager.scenarios.helpers import queue_restore, read_value, store_path, take_backup
 from tests.operator.runbook import PAGE, Command, Operator, find_printed_command, read_commands, require_all_run
 from tests.support.command_lines import PROGRAMS, find_parse_error
-from tests.support.etcd_binaries import etcd_binaries
+from tests.support.etcd_binaries import VERSION, etcd_binaries
 from tests.support.etcd_server import raise_alarm
 from tests.support.managers import ManagerGroup, manager_group
 from tests.support.versioned_buckets import versioned_bucket
@@ -375,7 +375,7 @@ def the_store_is_gone(
     operator.repeat(doctor, code=ExitCode.FINDING, shows="EM021")
     operator.run(fix, code=DOCTOR_RAN, shows="fixed: recreated control/etcd-cluster-spec")
     group.store.delete("control/etcd-cluster-spec")
-    operator.run(configure)
+    operator.run(configure, {"COUNT": "3", "VERSION": VERSION})
     assert "EM021" not in operator.run(doctor, code=DOCTOR_RAN)
 
     operator.run(copy_from_secondary, {"s3://second/main": f"file://{secondary}", "s3://new/main": group.store_url})
