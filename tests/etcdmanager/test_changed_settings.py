@@ -14,13 +14,12 @@ from agents.pki.keypair import generate_rsa_key, is_signed_by
 from etcdmanager.daemon.member.runtime.procfs import read_environment
 from etcdmanager.daemon.member.tls.certificates import PEERS_CA
 from tests.support.managers import ManagerGroup, manager_group
-from tests.support.released import unpack_released
+from tests.support.released import RELEASES, unpack_released
 from tests.support.write_load import MAX_WRITE_GAP_SECONDS, find_missing_writes, run_write_load, until_written
 
 pytestmark = [pytest.mark.etcd, pytest.mark.slow, pytest.mark.timeout(400)]
 
 SETTING = "ETCD_SNAPSHOT_COUNT"
-RELEASE_0_3_0 = "ec4153ae"
 
 
 def restart_managers(group: ManagerGroup, *names: str, value: str = "") -> None:
@@ -129,7 +128,7 @@ def test_quota_below_the_database_size_does_not_restart_etcd(tmp_path: Path) -> 
 
 
 def test_single_member_of_previous_release_restarts_only_for_changed_cas_and_settings(tmp_path: Path) -> None:
-    tree = unpack_released(tmp_path / "released", RELEASE_0_3_0)
+    tree = unpack_released(tmp_path / "released", RELEASES[-1])
 
     async def restart(group: ManagerGroup, value: str) -> bool:
         """Restart the manager, and return whether etcd has restarted too."""

@@ -49,14 +49,15 @@ def test_cluster_recovers_automatically_after_reaching_quota(tmp_path: Path, ver
         async def scenario() -> None:
             group.start_all()
             await group.until_healthy()
-            async with group.client("etcd-a") as client:
-                with pytest.raises(RefusedError, match="database space exceeded"):
-                    await fill_to_quota(client)
+            # While no revision is old enough to compact, a defragmentation alone can end the alarm.
+            while "compacted at revision" not in read_manager_logs(group):
+                async with group.client("etcd-a") as client:
+                    with pytest.raises(RefusedError, match="database space exceeded"):
+                        await fill_to_quota(client)
                 started = time.monotonic()
                 await group.until_written("etcd-a", b"after", b"it writes again", within=120)
                 print(f"{version}: writes again after {time.monotonic() - started:.1f} s")
             await group.until(lambda: "disarmed alarm NOSPACE" in read_manager_logs(group))
-            assert "compacted at revision" in read_manager_logs(group)
             for name in group.names:
                 assert f"defragmented {name}" in read_manager_logs(group)
                 async with group.client(name) as client:

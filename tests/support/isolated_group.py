@@ -149,7 +149,7 @@ def isolated_group(directory: Path, count: int) -> Iterator[IsolatedGroup]:
     assert os.environ.get(_INSIDE)
     _ip("link add br0 address 02:00:00:00:00:01 type bridge", *_addresses("br0", "10.9.0.1", "2001:db8::1"))
     with manager_group(directory, count) as plain:
-        group = IsolatedGroup(**{item.name: getattr(plain, item.name) for item in fields(plain)})
+        group = IsolatedGroup(**{item.name: getattr(plain, item.name) for item in fields(plain) if item.init})
         try:
             yield group
         finally:
