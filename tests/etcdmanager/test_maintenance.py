@@ -36,9 +36,9 @@ def read_wait_reasons(group: ManagerGroup) -> str:
     return "; ".join(str(as_mapping(row, where="waiting")["reason"]) for row in rows)
 
 
-async def fill_to_quota(client: EtcdClient) -> None:
+async def fill_to_quota(client: EtcdClient, *, writes: int = 200) -> None:
     """Overwrite four keys until etcd rejects a write. All but the last value of each key can be compacted."""
-    for number in range(200):
+    for number in range(writes):
         await client.put(b"key/%d" % (number % 4), os.urandom(512 << 10))
 
 
@@ -49,15 +49,17 @@ def test_cluster_recovers_automatically_after_reaching_quota(tmp_path: Path, ver
         async def scenario() -> None:
             group.start_all()
             await group.until_healthy()
-            # While no revision is old enough to compact, a defragmentation alone can end the alarm.
-            while "compacted at revision" not in read_manager_logs(group):
-                async with group.client("etcd-a") as client:
-                    with pytest.raises(RefusedError, match="database space exceeded"):
-                        await fill_to_quota(client)
+            async with group.client("etcd-a") as client:
+                # Half of the history must be old enough to compact, or a defragmentation alone can end the alarm.
+                await fill_to_quota(client, writes=24)
+                await asyncio.sleep(15)
+                with pytest.raises(RefusedError, match="database space exceeded"):
+                    await fill_to_quota(client)
                 started = time.monotonic()
                 await group.until_written("etcd-a", b"after", b"it writes again", within=120)
                 print(f"{version}: writes again after {time.monotonic() - started:.1f} s")
             await group.until(lambda: "disarmed alarm NOSPACE" in read_manager_logs(group))
+            assert "compacted at revision" in read_manager_logs(group)
             for name in group.names:
                 assert f"defragmented {name}" in read_manager_logs(group)
                 async with group.client(name) as client:
