@@ -44,8 +44,6 @@ CONTROL_PLANES = tuple(f"control-plane-{zone}" for zone in ZONES)
 SWITCHED, UNTOUCHED, UNUSED = (f"nodes-{zone}" for zone in ZONES)
 RELEASE_BUCKET = "agent-releases"
 HANDED_OVER = "node-agents.kops.k8s.io/handed-over"
-#: preflight accepts a release only if it starts like the real executable.
-FAILING_NODEUP = b"#!/bin/sh\n# nodeup, protokube, and etcd-manager\nexit 1\n"
 #: Its Service is the one that `restore` probes, and its ConfigMap is deleted after the backup.
 APPLICATION = "web"
 
@@ -118,7 +116,10 @@ def test_workers_join_with_upstream_nodeup_if_ours_is_unavailable_or_fails(clust
     files = list_release_files(nodeup)
     with serve_http(GATEWAY, 8099, lambda call, _: Response(200, files[call.path.removeprefix("/")])):
         parts = {"unavailable": get_part(cluster, f"http://{GATEWAY}:8099")}
-    parts["failing"] = get_part(cluster, kops.publish_agents("failing", FAILING_NODEUP))
+    # preflight accepts a release only if it has the real executable's header and installer.
+    shebang, header, rest = nodeup.split(b"\n", 2)
+    failing = b"\n".join((shebang, header, b"exit 1", rest))
+    parts["failing"] = get_part(cluster, kops.publish_agents("failing", failing))
 
     for group, part in parts.items():
         kops.copy_group(UNTOUCHED, group, additionalUserData=[part])
