@@ -114,6 +114,11 @@ def _restore_by_hand(cluster: Cluster, machine: Machine) -> None:
     )
 
 
+def _save_commit_index(cluster: Cluster) -> None:
+    """Append a log entry, which flushes the commit index. --force-new-cluster discards the writes beyond that index."""
+    cluster.etcdctl(cluster.running[0], "lease", "grant", 600)
+
+
 def _force_new_cluster(cluster: Cluster, machine: Machine) -> None:
     log = machine.home / "forced.log"
     argv = [etcd_binaries(VERSION) / "etcd", "--force-new-cluster", "--name", machine.name, "--data-dir", machine.data]
@@ -355,7 +360,7 @@ FAULTS = (
     Fault("cloned-disk", _clone_disk, "disk", targets=("leader",), needs_peers=True),
     Fault("foreign-disk", _attach_foreign_disk, "disk"),
     Fault("restore-by-hand", _restore_by_hand, "disk/member"),
-    Fault("force-new-cluster", _force_new_cluster, "disk/member/list"),
+    Fault("force-new-cluster", _force_new_cluster, "disk/member/list", prepare=_save_commit_index),
     Fault("damaged-db", _damage_database, "disk/member/db"),
     Fault("damaged-record", _damage_record, "disk/member/db"),
     Fault("damaged-wal", _damage_log, "disk/member/wal"),
