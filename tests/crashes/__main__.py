@@ -32,6 +32,7 @@ from tests.crashes.nodeup_scenarios import STAGES as NODEUP
 from tests.crashes.progress import ProgressFile
 from tests.crashes.protokube_scenarios import STAGES as PROTOKUBE
 from tests.crashes.steps import CrashPoint
+from tests.suites.programs import provide
 
 STAGES = {**ETCD_MANAGER, **PROTOKUBE, **NODEUP}
 #: fsync is free on tmpfs, and the harness itself simulates the data loss of a crash.
@@ -41,6 +42,8 @@ _IN_MEMORY = Path("/dev/shm")
 def main() -> int:
     """Run the selected scenarios, print the results, and save the progress."""
     options = _parse_options()
+    # This includes the version that the upgrade scenario moves to.
+    provide(["debian-etcd"])
     parts = [part for part in options.plays if part not in STAGES]
     plays = [name for name in STAGES if name in (options.plays or STAGES) or any(part in name for part in parts)]
     with tempfile.TemporaryDirectory(dir=_IN_MEMORY if _IN_MEMORY.is_dir() else None) as directory:

@@ -104,6 +104,8 @@ class ManagerScenario:
             _kill_etcd_processes(group.directory)
         steps = tuple(map(DurableStep.parse, record.read_text().splitlines()))
         if cut is None:
+            # An unfinished task has an empty state, which every crashed run would match.
+            assert picture, f"the task did not finish without a crash:\n{group.logs()}"
             self._wanted = picture
             steps = tuple(self.select_steps(steps))
         return ScenarioResult(
