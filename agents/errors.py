@@ -18,9 +18,6 @@ This module defines what each error means. `agents.exit_codes` maps errors to pr
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TypeVar
-
-Value = TypeVar("Value")
 
 
 class AgentError(Exception):
@@ -111,7 +108,7 @@ class InvariantError(AgentError):
     code = "invariant"
 
 
-def none_on_error(error: type[Exception], get: Callable[[], Value]) -> Value | None:
+def none_on_error[Value](error: type[Exception], get: Callable[[], Value]) -> Value | None:
     """Return the result of `get()`, or None if it raises an exception of type `error`."""
     try:
         return get()
@@ -119,7 +116,7 @@ def none_on_error(error: type[Exception], get: Callable[[], Value]) -> Value | N
         return None
 
 
-def capture_error(get: Callable[[], Value]) -> Value | AgentError:
+def capture_error[Value](get: Callable[[], Value]) -> Value | AgentError:
     """Return the result of `get()`, or the AgentError that it raises."""
     try:
         return get()

@@ -10,25 +10,21 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator
 from datetime import timedelta
 from itertools import repeat, takewhile
-from typing import TypeVar
 
 from agents.clock import Clock, SystemClock
-
-_Result = TypeVar("_Result")
-_Error = TypeVar("_Error", bound=Exception)
 
 _SYSTEM_CLOCK = SystemClock()
 
 
-def retry(
-    attempt: Callable[[], _Result],
+def retry[Result, Error: Exception](
+    attempt: Callable[[], Result],
     *,
-    on: type[_Error] | tuple[type[_Error], ...],
+    on: type[Error] | tuple[type[Error], ...],
     delays: Iterable[timedelta],
     sleep: Callable[[timedelta], object] = _SYSTEM_CLOCK.sleep,
-    is_final: Callable[[_Error], bool] = lambda _: False,
-    on_wait: Callable[[_Error], object] = lambda _: None,
-) -> _Result:
+    is_final: Callable[[Error], bool] = lambda _: False,
+    on_wait: Callable[[Error], object] = lambda _: None,
+) -> Result:
     """Return the result of `attempt`. Raise its error if that is final, or if no delay is left.
 
     `on_wait` is called before each delay, and may raise an exception to end the wait.
@@ -44,18 +40,18 @@ def retry(
         sleep(delay)
 
 
-def poll(
-    read: Callable[[], _Result],
+def poll[Result](
+    read: Callable[[], Result],
     *,
-    until: Callable[[_Result], bool],
+    until: Callable[[Result], bool],
     delays: Iterable[timedelta],
     sleep: Callable[[timedelta], object] = _SYSTEM_CLOCK.sleep,
-    on_wait: Callable[[_Result], object] = lambda _: None,
-) -> _Result:
+    on_wait: Callable[[Result], object] = lambda _: None,
+) -> Result:
     """Return the first result that `until` accepts, or the last one if no delay is left. Errors are not caught."""
     remaining = iter(delays)
 
-    def next_delay(result: _Result) -> timedelta | None:
+    def next_delay(result: Result) -> timedelta | None:
         if (delay := None if until(result) else next(remaining, None)) is not None:
             on_wait(result)
         return delay
@@ -63,12 +59,12 @@ def poll(
     return run_attempts(read, next_delay=next_delay, sleep=sleep)
 
 
-def run_attempts(
-    attempt: Callable[[], _Result],
+def run_attempts[Result](
+    attempt: Callable[[], Result],
     *,
-    next_delay: Callable[[_Result], timedelta | None],
+    next_delay: Callable[[Result], timedelta | None],
     sleep: Callable[[timedelta], object],
-) -> _Result:
+) -> Result:
     """Return the first result for which `next_delay` returns None. Use this if the delay depends on the result."""
     while (delay := next_delay(result := attempt())) is not None:
         sleep(delay)

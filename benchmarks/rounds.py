@@ -5,9 +5,6 @@ from __future__ import annotations
 import statistics
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
-from typing import TypeVar
-
-_T = TypeVar("_T")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -25,7 +22,7 @@ class Spread:
         return f"{self.median:.{digits}f} ({self.lowest:.{digits}f} to {self.highest:.{digits}f})"
 
 
-def alternate(contenders: Sequence[_T], rounds: int) -> Iterator[_T]:
+def alternate[T](contenders: Sequence[T], rounds: int) -> Iterator[T]:
     """Yield every contender once per round. Each round starts one contender later than the previous round."""
     for number in range(rounds):
         first = number % len(contenders)

@@ -19,7 +19,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import replace
 from pathlib import Path
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from agents.codec.documents import load_yaml, parse_json
 from agents.errors import (
@@ -46,7 +46,6 @@ from nodeup.spec.node import CLUSTER_CA, DEPRECATED_TOKENS, NodeSpec, decode_nod
 
 log = logging.getLogger(__name__)
 
-Value = TypeVar("Value")
 
 #: Names of all secrets that nodeup reads from the state store.
 SECRETS = ("dockerconfig", "encryptionconfig", *DEPRECATED_TOKENS)
@@ -474,7 +473,7 @@ def decode_secret(content: bytes, *, where: str) -> Secret:
     """
     try:
         return Secret(base64.b64decode(parse_json(content)["Data"], validate=True))
-    except (ValueError, KeyError, TypeError, binascii.Error):
+    except ValueError, KeyError, TypeError, binascii.Error:
         # Use `from None`, because the chained exception would leak the secret into a traceback.
         raise SpecError(f'{where}: invalid secret, expected {{"Data": "<base64>"}}') from None
 
@@ -489,7 +488,7 @@ def _read_blob_with(url: str, open_reader: OpenBlobs) -> bytes:
     return open_reader(parent).read(key)
 
 
-def _read_existing(names: Iterable[str], read: Callable[[str], Value | None]) -> dict[str, Value]:
+def _read_existing[Value](names: Iterable[str], read: Callable[[str], Value | None]) -> dict[str, Value]:
     """Read all names in parallel and return the values that exist. Errors other than NotFoundError are raised."""
 
     def attempt(name: str) -> tuple[str, Value | None]:

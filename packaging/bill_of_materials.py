@@ -10,7 +10,7 @@ from email.parser import HeaderParser
 from pathlib import Path
 from urllib.parse import quote
 
-from parts import DEBIAN_VERSION, LockedFile
+from parts import DEBIAN_VERSION, PYTHON_DEBIAN_VERSION, PYTHON_SUITE, SUITE_DEBS, LockedFile
 from private_apt import run
 from wheel_contents import EmbeddedLibrary, list_embedded_libraries
 
@@ -68,7 +68,8 @@ def format_package_url(bundled: BundledComponent) -> str:
     if bundled.part.file.endswith(".deb"):
         # Grype and Syft read the distribution as NAME-VERSION, and do not recognize a code name alone.
         source = bundled.source_package or bundled.name
-        qualifiers = f"arch={bundled.part.architecture}&distro=debian-{DEBIAN_VERSION}&upstream={source}"
+        release = PYTHON_DEBIAN_VERSION if bundled.name in SUITE_DEBS[PYTHON_SUITE] else DEBIAN_VERSION
+        qualifiers = f"arch={bundled.part.architecture}&distro=debian-{release}&upstream={source}"
         return f"pkg:deb/debian/{quote(bundled.name)}@{quote(bundled.version)}?{qualifiers}"
     return f"pkg:pypi/{bundled.name.lower().replace('_', '-')}@{bundled.version}"
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import argparse
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from completions import PARSER_FACTORIES
 
@@ -41,9 +41,6 @@ class Group(NamedTuple):
 
     title: str
     rows: tuple[Row, ...]
-
-
-Item = TypeVar("Item", Row, Group)
 
 
 def build_command_reference() -> str:
@@ -104,7 +101,7 @@ def _format_link(command: argparse.ArgumentParser) -> str:
     return f"[`{command.prog.partition(' ')[2]}`](#{command.prog.replace(' ', '-')})"
 
 
-def _find_shared(items: Iterable[Item]) -> list[Item]:
+def _find_shared[Item: (Row, Group)](items: Iterable[Item]) -> list[Item]:
     """Return the rows or groups that many commands have. Of several with one name, only the most common is shared."""
     counts = Counter(items)
     by_name = {item[0]: item for item, count in reversed(counts.most_common()) if count >= _SHARED_BY}

@@ -24,7 +24,7 @@ from packaging.utils import canonicalize_name
 from packaging.version import Version
 
 sys.path.insert(0, str(Path(__file__).resolve().parent))
-from parts import ARCHITECTURES, LOCK, PYTHON_MINOR, ROOT, SUITE, LockedFile, download_wheels, parse_lock
+from parts import ARCHITECTURES, LOCK, PYTHON_MINOR, ROOT, SUITE, SUITE_DEBS, LockedFile, download_wheels, parse_lock
 from private_apt import UnavailableError, find_newest_versions
 from wheel_contents import UnknownContentsError, list_embedded_libraries
 
@@ -38,7 +38,7 @@ END_OF_SUPPORT = {
     "OpenSSL 3.5": (date(2030, 4, 8), _OPENSSL_SOURCE),
     "OpenSSL 4.0": (date(2027, 5, 14), _OPENSSL_SOURCE),
     "OpenSSL 4.1": (date(2027, 11, 23), _OPENSSL_SOURCE),
-    "Python 3.13": (date(2029, 10, 1), _PYTHON_SOURCE),
+    "Python 3.15": (date(2031, 10, 1), _PYTHON_SOURCE),
 }
 #: Time to move to another series, release it and upgrade the nodes.
 NOTICE_PERIOD = timedelta(days=90)
@@ -120,8 +120,10 @@ def check_debian_packages(locked: Sequence[LockedFile], architecture: str) -> li
     debs = (part for part in locked if part.architecture == architecture and part.file.endswith(".deb"))
     pinned = dict(part.specification.split("=") for part in debs)
     origin = f"{LOCK.name} ({architecture})"
+    newest: dict[str, str] = {}
     try:
-        newest = find_newest_versions(list(pinned), suite=SUITE, architecture=architecture)
+        for suite, packages in SUITE_DEBS.items():
+            newest |= find_newest_versions(list(packages), suite=suite, architecture=architecture)
     except (UnavailableError, subprocess.TimeoutExpired) as error:
         return [Finding(Status.UNKNOWN, f"{len(pinned)} Debian packages in {origin}", " ".join(str(error).split()))]
     return judge_versions(origin, pinned, newest, _is_older_in_debian)

@@ -24,26 +24,31 @@ import marshal
 import sys
 import tarfile
 from collections.abc import Iterable, Iterator
+from compression import zstd
 from pathlib import Path
 from types import CodeType
-
-sys.path.insert(0, str(Path(__file__).resolve().parent))
-import zstd_frames
 
 #: The .pyc header after the magic number: the flags for an unchecked hash-based .pyc, and an unused 8-byte hash.
 UNCHECKED_PYC_HEADER = (1).to_bytes(4, "little") + bytes(8)
 XZ_FILTERS = [{"id": lzma.FILTER_LZMA2, "preset": 6}]
-#: Patterns for the files that zstd_frames.py needs, for each of the two xz streams. Python finds its library by os.pyc.
-#: A library in /etc/ld.so.preload may need libdl, libpthread or librt, which must match the bundled libc.
+#: The window is 64 MiB.
+ZSTD_OPTIONS = {
+    zstd.CompressionParameter.compression_level: 19,
+    zstd.CompressionParameter.window_log: 26,
+    zstd.CompressionParameter.checksum_flag: 1,
+}
+#: Patterns for the files that zstd_frames.py needs, for each of the two xz streams. Python finds its library by os.pyc
+#: and lib-dynload. A library in /etc/ld.so.preload may need libdl, libpthread or librt, which must match the
+#: bundled libc.
 DECOMPRESSOR_FILES = (
     ("bin/python3",),
     (
         "zstd_frames.pyc",
         "lib/ld-linux.so",
-        *(f"lib/lib{name}.so.*" for name in ("c", "dl", "expat", "ffi", "m", "pthread", "rt", "z", "zstd")),
-        *(f"lib/python3.*/{name}.pyc" for name in ("os", "struct", "types", "ctypes/__init__", "ctypes/_endian")),
+        *(f"lib/lib{name}.so.*" for name in ("c", "dl", "expat", "gcc_s", "m", "pthread", "rt", "z", "zstd")),
+        "lib/python3.*/os.pyc",
+        "lib/python3.*/lib-dynload",
         *(f"lib/python3.*/encodings/{name}.pyc" for name in ("__init__", "aliases", "utf_8")),
-        "lib/python3.*/lib-dynload/_ctypes.*",
     ),
 )
 #: Size of the zero-filled tar record that ends an archive.
@@ -136,7 +141,8 @@ def write_archive(tree: Path, archive: Path, *, x86: bool, last: bool) -> None:
             if paths := {path for pattern in patterns for path in tree.glob(pattern)}:
                 file.write(lzma.compress(build_tar(tree, paths), filters=filters))
                 rest -= paths
-        file.write(zstd_frames.compress(build_tar(tree, rest) + bytes(TAR_RECORD_BYTES if last else 0)))
+        tar = build_tar(tree, rest) + bytes(TAR_RECORD_BYTES if last else 0)
+        file.write(zstd.compress(tar, options=ZSTD_OPTIONS))
 
 
 def build_tar(tree: Path, paths: Iterable[Path]) -> bytes:

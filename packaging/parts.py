@@ -31,23 +31,33 @@ LOCK = ROOT / "packaging/parts.lock"
 
 #: Maps the architecture names of Debian and kops to those of `uname -m` and wheels.
 ARCHITECTURES = {"amd64": "x86_64", "arm64": "aarch64"}
+PYTHON_MINOR = "3.15"
+#: Minor version of the bundled glibc (2.43). Wheels may require this version or an older one.
+GLIBC_MINOR = 43
+#: Debian's stable release, and its number, by which vulnerability scanners select Debian's advisories.
 SUITE = "trixie"
-#: The release number of SUITE, by which vulnerability scanners select Debian's advisories.
 DEBIAN_VERSION = "13"
-PYTHON_MINOR = "3.13"
-#: Minor version of the bundled glibc (2.41). Wheels may require this version or an older one.
-GLIBC_MINOR = 41
-#: The interpreter, the libraries that its extension modules and the wheels link against, and the license texts that
-#: their notices refer to. Each maps to its source package, which names its directory in Debian's archive.
-DEBS = {
-    f"python{PYTHON_MINOR}-minimal": f"python{PYTHON_MINOR}",
-    f"libpython{PYTHON_MINOR}-minimal": f"python{PYTHON_MINOR}",
-    f"libpython{PYTHON_MINOR}-stdlib": f"python{PYTHON_MINOR}",
-    "libc6": "glibc", "libssl3t64": "openssl", "libexpat1": "expat", "zlib1g": "zlib", "libbz2-1.0": "bzip2",
-    "liblzma5": "xz-utils", "libffi8": "libffi", "libuuid1": "util-linux", "libgcc-s1": "gcc-14",
-    "libstdc++6": "gcc-14", "python3-systemd": "python-systemd", "libsystemd0": "systemd", "libzstd1": "libzstd",
-    "libcap2": "libcap2", "base-files": "base-files", "gcc-14-base": "gcc-14",
+#: Only Debian's next release has this Python. It provides as little as possible, because its security fixes come later.
+PYTHON_SUITE = "forky"
+PYTHON_DEBIAN_VERSION = "14"
+#: The packages of each suite. Each maps to its source package, which names its directory in Debian's archive.
+SUITE_DEBS = {
+    # The interpreter, and the libc that it was built for.
+    PYTHON_SUITE: {
+        f"python{PYTHON_MINOR}-minimal": f"python{PYTHON_MINOR}",
+        f"libpython{PYTHON_MINOR}-minimal": f"python{PYTHON_MINOR}",
+        f"libpython{PYTHON_MINOR}-stdlib": f"python{PYTHON_MINOR}",
+        "python3-systemd": "python-systemd", "libc6": "glibc",
+    },
+    # The libraries that extension modules link against, and the license texts that their notices refer to.
+    SUITE: {
+        "libssl3t64": "openssl", "libexpat1": "expat", "zlib1g": "zlib", "libbz2-1.0": "bzip2", "liblzma5": "xz-utils",
+        "libffi8": "libffi", "libuuid1": "util-linux", "libgcc-s1": "gcc-14", "libstdc++6": "gcc-14",
+        "libsystemd0": "systemd", "libzstd1": "libzstd", "libcap2": "libcap2", "base-files": "base-files",
+        "gcc-14-base": "gcc-14",
+    },
 }  # fmt: skip
+DEBS = SUITE_DEBS[PYTHON_SUITE] | SUITE_DEBS[SUITE]
 #: The line of parts.lock with the time at which Debian's archive had the locked files.
 _SNAPSHOT_PREFIX = "# Snapshot: "
 #: This package has no wheel, but its source is pure Python.
@@ -132,7 +142,8 @@ def fetch_newest(architecture: str) -> tuple[Path, ...]:
     directory = CACHE / "newest" / architecture
     shutil.rmtree(directory, ignore_errors=True)
     directory.mkdir(parents=True)
-    download(tuple(DEBS), suite=SUITE, into=directory, architecture=architecture)
+    for suite, packages in SUITE_DEBS.items():
+        download(tuple(packages), suite=suite, into=directory, architecture=architecture)
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
     names = {re.split(r"[<>=;]", requirement)[0] for requirement in project["dependencies"]}
     download_wheels([SOURCE_ONLY], architecture, directory, resolve=False)

@@ -28,7 +28,6 @@ from bill_of_materials import build_spdx_document, collect_license_texts, read_c
 from bundle import build_executable, build_wheel, open_payload
 from oci_image import Revision, write_image
 from parts import ARCHITECTURES, CACHE, LOCK, ROOT, LockedFileUnavailableError, fetch_locked_files, parse_lock
-from runtime import extract_trusted
 
 from agents.errors import AgentError, SpecError
 from agents.host.atomic import durable_copy
@@ -89,7 +88,7 @@ def export_last_commit(source: Path) -> Revision:
     export = source.with_suffix(".tar")
     run_git("-c", "tar.umask=022", "archive", "--output", str(export), commit)
     with tarfile.open(export) as archive:
-        extract_trusted(archive, source)
+        archive.extractall(source, filter="data")
     version = tomllib.loads((source / "pyproject.toml").read_text())["project"]["version"]
     return Revision(version=version, commit=commit, time=time)
 
@@ -146,7 +145,7 @@ def write_sbom_and_licenses(target: Path, architecture: str, *, commit: str, tim
     ):
         others = (entry for entry in inside if not entry.name.startswith("site/node_agents-"))
         notices = (entry for entry in others if entry.name.startswith("licences") or ".dist-info/" in entry.name)
-        extract_trusted(inside, Path(directory), notices)
+        inside.extractall(directory, notices, filter="data")
         text = collect_license_texts(Path(directory))
     (target / "nodeup.licences.txt").write_text((ROOT / "LICENSE").read_text().rstrip() + "\n\n" + text)
 

@@ -9,7 +9,6 @@ import subprocess
 import tarfile
 import tempfile
 import zipfile
-from collections.abc import Iterable
 from pathlib import Path
 
 from parts import ARCHITECTURES, CACHE, PYTHON_MINOR, ROOT, fetch_locked_files
@@ -21,7 +20,7 @@ from wheel_contents import list_embedded_libraries
 UNNEEDED_STDLIB = (
     "ensurepip", "idlelib", "tkinter", "turtledemo", "test", "pydoc_data", "unittest", "venv", "_pyrepl", "_curses*",
     "readline.*", "_dbm.*", "_tkinter.*", "_test*", "_ctypes_test*", "_xxtestfuzz*", "xxlimited*", "xxsubtype*",
-    "_interp*", "_sqlite3.*", "sqlite3", "turtle.py", "gettext.py",
+    "_interp*", "_sqlite3.*", "sqlite3", "turtle.py", "gettext.py", "profiling", "_remote_debugging.*",
 )  # fmt: skip
 #: Replacement for gettext. For each message, argparse would make gettext search for four catalogs that never exist.
 GETTEXT_STUB = '''\
@@ -121,6 +120,9 @@ def copy_python(tree: Path, home: Path, architecture: str) -> None:
     loader.rename(home / "lib/ld-linux.so")
     systemd = tree / "usr/lib/python3/dist-packages/systemd"
     shutil.copytree(systemd, home / "site/systemd", ignore=shutil.ignore_patterns("__pycache__", "*test*"))
+    for module in list((home / "site/systemd").glob("*.so")):
+        if f".cpython-{PYTHON_MINOR.replace('.', '')}-" not in module.name:
+            module.unlink()
     (home / "licences").mkdir()
     for notice in sorted(tree.glob("usr/share/doc/*/copyright")):
         shutil.copy2(notice, home / "licences" / notice.parent.name)
@@ -151,18 +153,11 @@ def unpack_source(path: Path, site: Path) -> None:
     name = path.name.split("-")[0]
     root = path.name.removesuffix(".tar.gz")
     with tempfile.TemporaryDirectory(dir=CACHE) as directory, tarfile.open(path) as source:
-        extract_trusted(source, Path(directory))
+        source.extractall(directory, filter="data")
         shutil.copytree(Path(directory) / root / name, site / name)
         (site / f"{root}.dist-info").mkdir()
         for file, renamed in (("LICENSE", "LICENSE"), ("PKG-INFO", "METADATA")):
             shutil.copy2(Path(directory) / root / file, site / f"{root}.dist-info" / renamed)
-
-
-def extract_trusted(archive: tarfile.TarFile, into: Path, members: Iterable[tarfile.TarInfo] | None = None) -> None:
-    """Extract an archive whose content becomes part of the executable, and is therefore already trusted."""
-    # Debian 12's Python 3.11.2 has no extraction filters, and Python 3.12 warns if none is set.
-    archive.extraction_filter = getattr(tarfile, "data_filter", None)
-    archive.extractall(into, members)  # noqa: S202
 
 
 def get_host_architecture() -> str:

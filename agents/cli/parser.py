@@ -56,28 +56,29 @@ class Parser(argparse.ArgumentParser):
     leaves_unknown = False
 
     def __init__(self, **options: Any) -> None:
-        super().__init__(**options | {"allow_abbrev": False})
+        options["allow_abbrev"] = False
+        super().__init__(**options)
 
     def _parse_known_args(
-        self, arg_strings: list[str], namespace: argparse.Namespace, *more: bool
+        self,
+        arg_strings: list[str],
+        namespace: argparse.Namespace,
+        intermixed: bool,  # noqa: FBT001 - as in argparse
     ) -> tuple[argparse.Namespace, list[str]]:
-        """Parse the arguments according to the conventions.
-
-        `more` holds the extra parameters that newer versions of argparse pass.
-        """
+        """Parse the arguments according to the conventions."""
         if any(action.nargs == argparse.PARSER and action.required for action in self._actions):
             # The subcommand's parser knows which conventions apply.
-            return self._parse_in_any_order(arg_strings, namespace, *more)
+            return self._parse_in_any_order(arg_strings, namespace, intermixed=intermixed)
         line = normalize_options(arg_strings, reserved=get_reserved_output_options(self))
         if not has_dry_run(line):
-            return self._parse_in_any_order(line, namespace, *more)
+            return self._parse_in_any_order(line, namespace, intermixed=intermixed)
         require_dry_run_support(self, line)
-        parsed, unknown = self._parse_in_any_order(line, namespace, *more)
+        parsed, unknown = self._parse_in_any_order(line, namespace, intermixed=intermixed)
         vars(parsed).update(dry_run=True, plan=True, yes=False)
         return parsed, unknown
 
     def _parse_in_any_order(
-        self, arg_strings: list[str], namespace: argparse.Namespace, *more: bool
+        self, arg_strings: list[str], namespace: argparse.Namespace, *, intermixed: bool
     ) -> tuple[argparse.Namespace, list[str]]:
         """Parse the arguments after moving the positional ones to the front."""
         has_subcommands = any(action.nargs in {argparse.PARSER, argparse.REMAINDER} for action in self._actions)
@@ -85,7 +86,7 @@ class Parser(argparse.ArgumentParser):
             line = self._move_cluster_options_behind_subcommand(arg_strings)
         else:
             line = arg_strings if "--" in arg_strings else self._move_positionals_first(arg_strings)
-        parsed, unknown = super()._parse_known_args(line, namespace, *more)
+        parsed, unknown = super()._parse_known_args(line, namespace, intermixed=intermixed)
         if unknown and not has_subcommands and not self.leaves_unknown:
             self._reject_unknown_arguments([word for word in arg_strings if word in unknown] or unknown)
         return parsed, unknown
@@ -171,7 +172,7 @@ class Parser(argparse.ArgumentParser):
             is_retention = option.endswith(("retention", "--hourly", "--daily"))
             (parse_retention if is_retention else parse_human_duration)(str(value), where=option)
 
-    def format_help(self) -> str:
+    def format_help(self, formatter: argparse.HelpFormatter | None = None) -> str:  # noqa: ARG002
         """Return the text that `--help` prints."""
         return build_help_text(self)
 
@@ -180,7 +181,7 @@ class Parser(argparse.ArgumentParser):
         raise SpecError(message, code="usage", hint=f"see `{self.prog} --help`")
 
     def _print_message(self, message: str, file: SupportsWrite[str] | None = None) -> None:
-        """Print help or version text, and propagate write errors, which newer versions of argparse suppress."""
+        """Print help or version text, and propagate write errors, which argparse suppresses."""
         if message:
             (file or sys.stderr).write(message)
             sys.stdout.flush()

@@ -43,7 +43,7 @@ def get_terminal_width() -> int | None:
     """Return the width of the terminal on stdout, which COLUMNS overrides, or None if stdout is not a terminal."""
     try:
         width = os.get_terminal_size(sys.stdout.fileno()).columns
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
     override = os.environ.get("COLUMNS", "")
     if override.isdecimal():

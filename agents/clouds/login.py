@@ -7,13 +7,11 @@ import sys
 import threading
 from collections.abc import Callable, Mapping, Sequence
 from datetime import UTC, datetime, timedelta
-from typing import Generic, TypeVar
 
 from agents.errors import AccessError, AgentError
 
 log = logging.getLogger(__name__)
 
-Value = TypeVar("Value")
 
 #: The error code for a login that is missing or has expired.
 LOGIN_REQUIRED = "cloud-login"
@@ -64,7 +62,7 @@ def run_credential_program(
     return result.stdout
 
 
-class RenewedCredential(Generic[Value]):
+class RenewedCredential[Value]:
     """A credential that all threads share, and that is fetched again shortly before it expires."""
 
     def __init__(

@@ -30,7 +30,6 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 from enum import Enum
-from typing import Generic, TypeVar
 
 from agents.codec.documents import as_base64, as_bool, as_int, as_int64, as_list, as_mapping, as_str, describe_value
 from agents.codec.fields import get_document_fields, normalize_key
@@ -40,18 +39,16 @@ from agents.values.counts import count_of
 from agents.values.durations import parse_go_duration
 from agents.values.timestamps import parse_timestamp
 
-T = TypeVar("T")
-
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Decoded(Generic[T]):
+class Decoded[T]:
     """A decoded value, and the paths of the document keys that its type does not define."""
 
     value: T
     unknown: tuple[str, ...]
 
 
-def decode(kind: type[T], document: object, *, where: str, proto3: bool = False) -> Decoded[T]:
+def decode[T](kind: type[T], document: object, *, where: str, proto3: bool = False) -> Decoded[T]:
     """Decode `document` into an instance of `kind`.
 
     With `proto3`, the rules of Go's protobuf JSON decoder apply. A missing or empty ("") field gets its type's zero
@@ -265,6 +262,14 @@ def _parse_duration(document: object, *, where: str) -> timedelta:
     return parse_go_duration(as_str(document, where=where), where=where)
 
 
+def _parse_secret(document: object, *, where: str) -> Secret:
+    return Secret(as_str(document, where=where))
+
+
+def _parse_time(document: object, *, where: str) -> datetime:
+    return parse_timestamp(as_str(document, where=where), where=where)
+
+
 _SCALARS: Mapping[object, Callable[..., object]] = {
     str: as_str,
     int: as_int,
@@ -272,8 +277,8 @@ _SCALARS: Mapping[object, Callable[..., object]] = {
     float: _parse_float,
     object: lambda document, **_: document,
     bytes: as_base64,
-    Secret: lambda document, where: Secret(as_str(document, where=where)),
-    datetime: lambda document, where: parse_timestamp(as_str(document, where=where), where=where),
+    Secret: _parse_secret,
+    datetime: _parse_time,
     timedelta: _parse_duration,
 }
 _PROTO3_SCALARS: Mapping[object, Callable[..., object]] = {**_SCALARS, str: _parse_strict_str, int: as_int64}

@@ -199,7 +199,7 @@ class GoLoader(yaml.CSafeLoader):
         super().__init__(stream)
         self._depth = self._values = self._duplicate_count = 0
 
-    def resolve(self, kind: type[yaml.Node], value: str | None, implicit: _Implicit) -> str:
+    def resolve(self, kind: type[yaml.Node], value: str | None, implicit: _Implicit) -> str:  # type: ignore[override]
         """Return the tag of an untagged node."""
         if kind is yaml.ScalarNode:
             plain = implicit[0] if isinstance(implicit, tuple) else implicit

@@ -6,15 +6,12 @@ unknown fields.
 
 from __future__ import annotations
 
-from typing import TypeVar
-
 from agents.codec.decode import decode
 from agents.codec.documents import as_mapping, dump_json, load_json
 from agents.codec.encode import encode
 from agents.errors import SpecError
 
 API_VERSION = "node-agents/v1"
-T = TypeVar("T")
 
 
 def dump_versioned_json(kind: str, value: object) -> bytes:
@@ -22,7 +19,7 @@ def dump_versioned_json(kind: str, value: object) -> bytes:
     return dump_json({"apiVersion": API_VERSION, "kind": kind, **encode(value)}).encode()
 
 
-def load_versioned_json(kind: str, shape: type[T], content: bytes, *, where: str) -> T:
+def load_versioned_json[T](kind: str, shape: type[T], content: bytes, *, where: str) -> T:
     """Parse a versioned JSON file of the given kind into an instance of the dataclass `shape`.
 
     Raises:

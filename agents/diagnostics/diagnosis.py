@@ -12,7 +12,6 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, fields, is_dataclass, replace
 from datetime import timedelta
 from enum import Enum, IntEnum
-from typing import Generic, TypeVar, Union
 
 from agents.errors import AgentError
 from agents.values.durations import format_age
@@ -25,10 +24,7 @@ class Unknown:
     reason: str
 
 
-Value = TypeVar("Value")
-View = TypeVar("View")
-# `Union` is needed, because an alias with a type variable cannot be written with | before Python 3.12.
-Observed = Union[Value, Unknown]  # noqa: UP007
+type Observed[Value] = Value | Unknown
 
 #: Placeholder for a field that was not requested or does not apply to this machine. It is never reported.
 NOT_CHECKED = Unknown("")
@@ -36,7 +32,7 @@ NOT_CHECKED = Unknown("")
 TIMED_OUT = Unknown("no result within the time limit")
 
 
-def try_observe(look: Callable[[], Value]) -> Observed[Value]:
+def try_observe[Value](look: Callable[[], Value]) -> Observed[Value]:
     """Call the collector function `look` and return its result, or an Unknown that describes its failure.
 
     This catches AgentError, OSError and the errors that parsing unexpected text typically raises.
@@ -49,7 +45,7 @@ def try_observe(look: Callable[[], Value]) -> Observed[Value]:
         return Unknown(f"{type(error).__name__}: {error}")
 
 
-def value_or_none(observed: Observed[Value]) -> Value | None:
+def value_or_none[Value](observed: Observed[Value]) -> Value | None:
     """Return an observed value, or None if the value is Unknown."""
     return None if isinstance(observed, Unknown) else observed
 
@@ -117,7 +113,7 @@ def warning_problem(summary: str, *, evidence: str, fix: str) -> Problem:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class DoctorRule(Generic[View]):
+class DoctorRule[View]:
     """A diagnostic rule.
 
     A rule ID is never reused for a different rule. The title describes the problem that the rule detects.
@@ -176,7 +172,7 @@ class Diagnosis:
         }
 
 
-def diagnose(rules: Sequence[DoctorRule[View]], view: View) -> Diagnosis:
+def diagnose[View](rules: Sequence[DoctorRule[View]], view: View) -> Diagnosis:
     """Run all rules on the collected data, and return the findings and the values that could not be collected."""
     findings = [
         replace(item, code=item.code or rule.id, rule=rule.id, area=rule.area)

@@ -9,6 +9,7 @@ import lzma
 import tarfile
 import zlib
 from collections.abc import Iterator
+from compression import zstd
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -46,7 +47,7 @@ def translate_archive_errors(otherwise: str, *, code: str) -> Iterator[None]:
     """
     try:
         yield
-    except (tarfile.TarError, EOFError, ValueError, zlib.error, lzma.LZMAError) as error:
+    except (tarfile.TarError, EOFError, ValueError, zlib.error, lzma.LZMAError, zstd.ZstdError) as error:
         raise VerificationError(f"{otherwise}: {error}", code=code) from error
     except OSError as error:
         # gzip and bzip2 report corrupt data as an OSError without an errno.

@@ -185,7 +185,7 @@ def _is_process_running(pid: int) -> bool:
         os.kill(pid, 0)
     except PermissionError:
         return True
-    except (ProcessLookupError, OverflowError):
+    except ProcessLookupError, OverflowError:
         return False
     return True
 
@@ -197,7 +197,7 @@ def _copy_file_content(source: int, target: int) -> None:
     try:
         while os.copy_file_range(source, target, _COPY_CHUNK_BYTES):
             pass
-    except (OSError, AttributeError):
+    except OSError, AttributeError:
         # copy_file_range fails across file systems before Linux 5.3, and on file systems that do not support it. macOS
         # and conda's Python lack it. Start over with read and write.
         os.lseek(source, 0, os.SEEK_SET)

@@ -220,7 +220,5 @@ def _terminate_process_group(process: subprocess.Popen[bytes], argv: Sequence[st
 
 
 def _has_exited(process: subprocess.Popen[bytes]) -> bool:
-    """Return True if a child has exited. It is reaped only on macOS before Python 3.13, which lacks waitid."""
-    if hasattr(os, "waitid"):
-        return os.waitid(os.P_PID, process.pid, os.WEXITED | os.WNOWAIT | os.WNOHANG) is not None
-    return process.poll() is not None
+    """Return True if a child has exited, without reaping it."""
+    return os.waitid(os.P_PID, process.pid, os.WEXITED | os.WNOWAIT | os.WNOHANG) is not None

@@ -18,6 +18,6 @@ def read_containerd_socket(host: Host) -> str:
         return flag[1].strip("\"'")
     try:
         address = tomllib.loads(read_text_if_exists(host, CONTAINERD_CONFIG)).get("grpc", {}).get("address")
-    except (tomllib.TOMLDecodeError, AttributeError):
+    except tomllib.TOMLDecodeError, AttributeError:
         address = None
     return address if isinstance(address, str) and address else CONTAINERD_SOCKET

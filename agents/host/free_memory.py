@@ -37,6 +37,6 @@ def _load_c_function(name: str) -> Callable[..., int] | None:
         import ctypes
 
         return getattr(ctypes.CDLL(None), name, None)
-    except (ImportError, OSError, MemoryError):
+    except ImportError, OSError, MemoryError:
         # Importing ctypes raises MemoryError if the systemd unit sets MemoryDenyWriteExecute=.
         return None

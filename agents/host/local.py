@@ -41,7 +41,7 @@ class LocalHost:
         """Return the lstat result for `path`, or None if it does not exist or a parent is not a directory."""
         try:
             return self._read_file_stat(path)
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             return None
         except OSError as error:
             raise convert_os_error(error, wanted="stat", path=path) from error

@@ -62,7 +62,7 @@ def parse_process_stat(text: str) -> ProcessStat | None:
     fields = text.rpartition(")")[2].split()
     try:
         parent, faults, user, system, threads, start = (int(fields[index]) for index in (1, 9, 11, 12, 17, 19))
-    except (IndexError, ValueError):
+    except IndexError, ValueError:
         return None
     return ProcessStat(fields[0], parent, faults, user + system, threads, start)
 

@@ -152,7 +152,7 @@ class KubeApi:
 
     def watch(
         self, path: str, *, timeout: timedelta, fields: str = "", resource_version: str = ""
-    ) -> Generator[tuple[str, Document], None, None]:
+    ) -> Generator[tuple[str, Document]]:
         """Yield the type and object of each change to a collection, until the server ends the watch after `timeout`.
 
         The types are ADDED, MODIFIED, DELETED and BOOKMARK. Without `resource_version`, the watch starts with an ADDED

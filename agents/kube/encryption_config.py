@@ -61,7 +61,7 @@ class EncryptionConfig:
             config = cls(json.loads(json.dumps(load_yaml(content.reveal(), where=where), default=str)))
             if config.readers and all(key["secret"] and key["name"] for _, key in _iter_keys(config._entries)):
                 return config
-        except (SpecError, LookupError, TypeError, AttributeError):
+        except SpecError, LookupError, TypeError, AttributeError:
             pass
         raise SpecError(
             f"{where} is not an EncryptionConfiguration: expected resources, providers, and keys with name and secret",

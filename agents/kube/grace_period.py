@@ -125,5 +125,5 @@ def parse_deadline(text: str) -> datetime:
     try:
         deadline = datetime.fromisoformat(f"{plain}T23:59:59" if len(plain) == len("YYYY-MM-DD") else plain)
         return deadline.replace(tzinfo=deadline.tzinfo or UTC).astimezone(UTC)
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         raise SpecError(f"expected a date such as 2027-03-31, or {ERASE_NOW}, found {text[:60]!r}") from None

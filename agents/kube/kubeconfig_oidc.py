@@ -54,7 +54,7 @@ def _read_expiry(token: str) -> datetime | None:
     try:
         claims = parse_json(base64.urlsafe_b64decode(token.split(".")[1] + "=="))
         return datetime.fromtimestamp(claims["exp"], UTC) - _EXPIRY_MARGIN
-    except (LookupError, TypeError, ValueError, OverflowError):
+    except LookupError, TypeError, ValueError, OverflowError:
         return None
 
 

@@ -11,7 +11,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from datetime import datetime
 from enum import Enum
-from typing import Any, TypeVar
+from typing import Any
 
 from agents.codec.decode import decode
 from agents.codec.documents import load_json
@@ -38,8 +38,6 @@ ROLLOUT_NAMESPACE = "kube-system"
 ROLLOUT_SECRET = "node-agents-rollout"  # noqa: S105 - the object's name
 #: A label on that Secret, set to "true" while the rollout needs a coordinator.
 ROLLOUT_ACTIVE_LABEL = "node-agents.kops.k8s.io/active"
-
-_T = TypeVar("_T")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -151,7 +149,7 @@ def parse_task_status(node: Mapping[str, Any]) -> TaskStatus | None:
     return _parse_annotation(node, TASK_STATUS_ANNOTATION, TaskStatus)
 
 
-def _parse_annotation(node: Mapping[str, Any], name: str, kind: type[_T]) -> _T | None:
+def _parse_annotation[T](node: Mapping[str, Any], name: str, kind: type[T]) -> T | None:
     text = get_annotation(node, name)
     try:
         return decode(kind, load_json(text, where=name), where=name).value if text else None

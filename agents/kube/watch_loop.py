@@ -25,14 +25,12 @@ from collections.abc import Callable, Generator
 from contextlib import closing, suppress
 from datetime import timedelta
 from threading import Event
-from typing import TypeVar
 
 from agents.clock import Clock
 from agents.errors import AccessError, AgentError, TransientError
 from agents.kube.api import Document, KubeApi, ThrottledError, WatchExpiredError
 from agents.kube.watch_timing import Interruption, choose_delay, choose_timeout
 
-_Result = TypeVar("_Result")
 _Errors = tuple[type[AgentError], ...]
 
 #: A watch that lasted this long was working, so its end starts a new outage.
@@ -93,13 +91,13 @@ class Watch:
         """The time since the first of the attempts that have failed in a row."""
         return self._measure_since(self._outage_start)
 
-    def run(
+    def run[Result](
         self,
-        attempt: Callable[[], _Result | None],
+        attempt: Callable[[], Result | None],
         *,
         on_error: Callable[[AgentError], object],
         retry_on: _Errors = (AgentError,),
-    ) -> _Result | None:
+    ) -> Result | None:
         """Repeat `attempt` until it returns a result. Return None if the watch is stopped or its deadline passes.
 
         `attempt` reads `iter_events` once. It is called at least once, even if the deadline has already passed.
@@ -128,9 +126,7 @@ class Watch:
         self.version = version
         self._lists_since_event += 1
 
-    def iter_events(
-        self, api: KubeApi, *, timeout: timedelta | None = None
-    ) -> Generator[tuple[str, Document], None, None]:
+    def iter_events(self, api: KubeApi, *, timeout: timedelta | None = None) -> Generator[tuple[str, Document]]:
         """Yield the events of one watch request, including bookmarks. `timeout` defaults to a random one.
 
         `version` advances only after the caller has handled an event, so a resumed watch repeats an event that failed.

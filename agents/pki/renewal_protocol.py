@@ -112,7 +112,7 @@ def _validate_renewal(certificate: x509.Certificate, request: x509.CertificateSi
         raise VerificationError(f"{subject} is a CA certificate and cannot be renewed by request from a node")
     try:
         is_signed_with_key = request.is_signature_valid and request.public_key() == certificate.public_key()
-    except (ValueError, UnsupportedAlgorithm):
+    except ValueError, UnsupportedAlgorithm:
         is_signed_with_key = False
     if not is_signed_with_key:
         raise VerificationError(f"the renewal request is not signed with the private key of {subject}")

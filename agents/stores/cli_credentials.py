@@ -8,14 +8,12 @@ import time
 from collections.abc import Callable, Mapping
 from datetime import UTC, datetime, timedelta
 from functools import cache, lru_cache, partial
-from typing import TypeVar
 
 from agents.clouds.login import RenewedCredential, make_login_error, run_credential_program
 from agents.codec.documents import parse_json
 
 TokenProvider = Callable[[], dict[str, object]]
 _Token = tuple[str, datetime]
-_Value = TypeVar("_Value")
 
 _GCLOUD = "gcloud auth application-default print-access-token"
 #: gcloud prints a new token without its expiry. Tokens normally last an hour.
@@ -33,12 +31,12 @@ def create_az_provider(config_directory: str) -> TokenProvider:
     return _start_provider(_fetch_az_token, "AZURE_CONFIG_DIR", config_directory)
 
 
-def reuse_briefly(fetch: Callable[[], _Value]) -> Callable[[], _Value]:
+def reuse_briefly[Value](fetch: Callable[[], Value]) -> Callable[[], Value]:
     """Return a function that calls `fetch` at most once a minute, for a token whose expiry is unknown."""
     lock = threading.Lock()
     fetch_in_minute = lru_cache(maxsize=1)(lambda _minute: fetch())
 
-    def get() -> _Value:
+    def get() -> Value:
         with lock:
             return fetch_in_minute(time.monotonic() // 60)
 
@@ -75,5 +73,5 @@ def _fetch_az_token(environment: Mapping[str, str]) -> _Token:
         # Older versions of az print only expiresOn, in local time.
         seconds = document.get("expires_on") or datetime.fromisoformat(document["expiresOn"]).timestamp()
         return document["accessToken"], datetime.fromtimestamp(int(seconds), UTC)
-    except (ValueError, KeyError, TypeError, AttributeError):
+    except ValueError, KeyError, TypeError, AttributeError:
         raise make_login_error(f"{_AZ} printed no token", "run: az login") from None

@@ -61,6 +61,6 @@ def _is_usable(pem: bytes) -> bool:
 
     try:
         HTTPStore("https://unused.invalid", client_options={"root_certificate": pem})  # This sends no request.
-    except (BaseError, ValueError):
+    except BaseError, ValueError:
         return False
     return True

@@ -50,7 +50,7 @@ class ComparingStore(ObjectStore):
         if not self._clients.rejects_conditions:
             try:
                 return conditional()
-            except (ConflictError, SpecError):
+            except ConflictError, SpecError:
                 self._require_version(key, version)
                 if not self._probe_rejects_conditions(key.rpartition("/")[0]):
                     raise
@@ -76,7 +76,7 @@ class ComparingStore(ObjectStore):
         probe = join_key(directory, generate_probe_name())
         try:
             store.replace_if_unchanged(probe, b"second", store.create(probe, b"first"))
-        except (ConflictError, SpecError):
+        except ConflictError, SpecError:
             return True
         finally:
             with suppress(AgentError):

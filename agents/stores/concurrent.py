@@ -12,12 +12,9 @@ from collections.abc import Callable, Generator, Iterable, Iterator
 from concurrent.futures import FIRST_COMPLETED, Future, wait
 from contextvars import copy_context
 from functools import partial
-from typing import Any, NamedTuple, Self, TypeVar
+from typing import Any, NamedTuple, Self
 
 from agents.stores.url import S3_SCHEMES
-
-_T = TypeVar("_T")
-_Item = TypeVar("_Item")
 
 #: Limit on the requests of one batch that run at the same time.
 MAX_RUNNING = 64
@@ -54,7 +51,7 @@ class RequestBatch:
         if self._is_abandoned:
             raise InterruptedError("the request is no longer needed")
 
-    def start(self, request: Callable[[], _T]) -> Callable[[], _T]:
+    def start[T](self, request: Callable[[], T]) -> Callable[[], T]:
         """Start a request, and return a function that returns its result or raises its error. Call that once."""
         if self._limit <= 1:
             return request
@@ -65,23 +62,23 @@ class RequestBatch:
         self._running.add(future)
         return future.result
 
-    def map(
+    def map[Item, T](
         self,
-        request: Callable[[_Item], _T],
-        items: Iterable[_Item],
+        request: Callable[[Item], T],
+        items: Iterable[Item],
         *,
-        size_of: Callable[[_Item], int] = lambda _: 0,
+        size_of: Callable[[Item], int] = lambda _: 0,
         max_bytes: int = MAX_BYTES,
-    ) -> Iterator[_T]:
+    ) -> Iterator[T]:
         """Yield the result for each item, in order. The first error is raised in its place, and no more are started."""
         planned = ((item, Download(size_of(item), partial(request, item))) for item in items)
         for _, result in _run_ahead(planned, self.start, self._limit, limit=self._limit, max_bytes=max_bytes):
             yield result()
 
 
-def map_requests(
-    request: Callable[[_Item], _T], items: Iterable[_Item], *store_urls: str, limit: int = MAX_RUNNING
-) -> Iterator[_T]:
+def map_requests[Item, T](
+    request: Callable[[Item], T], items: Iterable[Item], *store_urls: str, limit: int = MAX_RUNNING
+) -> Iterator[T]:
     """Run `RequestBatch.map` in a batch of its own."""
     with RequestBatch(*store_urls, limit=limit) as batch:
         yield from batch.map(request, items)
@@ -94,9 +91,9 @@ class Download(NamedTuple):
     fetch: Callable[[], Any]
 
 
-def read_ahead(
-    items: Iterable[tuple[_Item, Download | None]], *, head_start: int = 0
-) -> Generator[tuple[_Item, Callable[[], bytes]], None, None]:
+def read_ahead[Item](
+    items: Iterable[tuple[Item, Download | None]], *, head_start: int = 0
+) -> Generator[tuple[Item, Callable[[], bytes]]]:
     """Yield each item with a function that returns its file or raises the error of the download.
 
     The reader is never further ahead than the number of items that were used, so a caller that stops early wastes at
@@ -108,16 +105,16 @@ def read_ahead(
     )
 
 
-def _run_ahead(
-    items: Iterable[tuple[_Item, Download | None]],
+def _run_ahead[Item](
+    items: Iterable[tuple[Item, Download | None]],
     start: Callable[[Callable[[], Any]], Callable[[], Any]],
     head_start: int,
     *,
     limit: int,
     max_bytes: int,
-) -> Generator[tuple[_Item, Callable[[], Any]], None, None]:
+) -> Generator[tuple[Item, Callable[[], Any]]]:
     source = iter(items)
-    waiting: deque[tuple[_Item, Download | None, Callable[[], Any]]] = deque()
+    waiting: deque[tuple[Item, Download | None, Callable[[], Any]]] = deque()
     used = head_start
     downloads = size_bytes = 0
     while True:
@@ -140,9 +137,9 @@ def _run_ahead(
         size_bytes -= download.size_bytes if download else 0
 
 
-def start_in_thread(request: Callable[[], _T]) -> Future[_T]:
+def start_in_thread[T](request: Callable[[], T]) -> Future[T]:
     """Start a blocking request in a daemon thread."""
-    future: Future[_T] = Future()
+    future: Future[T] = Future()
 
     def run() -> None:
         try:

@@ -82,7 +82,7 @@ def _find_credentials_file(environment: Mapping[str, str]) -> str:
 def _needs_gcloud(credentials_file: str) -> bool:
     try:
         return parse_json(read_user_file(Path(credentials_file)))["type"] in _GCLOUD_ONLY_TYPES
-    except (OSError, ValueError, KeyError, TypeError):
+    except OSError, ValueError, KeyError, TypeError:
         return False
 
 

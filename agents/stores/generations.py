@@ -22,7 +22,6 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from datetime import timedelta
-from typing import TypeVar
 
 from agents.errors import AgentError, ConflictError, NotFoundError, TransientError, none_on_error
 from agents.stores.keys import check_key, check_prefix, join_key
@@ -47,7 +46,6 @@ _DELETION_BACKOFF = timedelta(minutes=10)
 #: An attempt fails only if another client has just changed the same document.
 _MAX_ATTEMPTS = 64
 _MARKER_CONTENT = b"This bucket has a retention policy. The current version of NAME is the highest NAME.gen-NUMBER.\n"
-_Result = TypeVar("_Result")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -273,7 +271,7 @@ class GenerationStore:
     def _has_generations(self, path: str) -> bool:
         return self._layout.is_document(path) and self.detect()
 
-    def _change(self, path: str, in_place: Callable[[], _Result], as_generation: Callable[[], _Result]) -> _Result:
+    def _change[Result](self, path: str, in_place: Callable[[], Result], as_generation: Callable[[], Result]) -> Result:
         """Change a blob in place, or by adding a generation if the bucket has, or turns out to have, a policy."""
         if not self._has_generations(path):
             try:

@@ -15,7 +15,6 @@ import time
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from datetime import timedelta
 from itertools import takewhile
-from typing import TypeVar
 
 from agents.errors import AccessError, AgentError, SpecError, TransientError
 from agents.net.http import WholeResponse, exchange, make_connection_error
@@ -23,8 +22,6 @@ from agents.net.proxies import ProxySettings
 from agents.stores.client_options import CONNECT_TIMEOUT
 from agents.stores.protocol import REQUEST_TIMEOUT, ThrottledError
 from agents.waiting import retry
-
-_Result = TypeVar("_Result")
 
 #: The first two come with status 409, RequestTimeout with 400, and SlowDown with 503.
 RETRYABLE_CODE = re.compile(r"<Code>(ConditionalRequestConflict|OperationAborted|RequestTimeout|SlowDown)</Code>")
@@ -98,14 +95,14 @@ class RetryableError(TransientError):
     code = "store-transient"
 
 
-def retry_if_requested(
-    send: Callable[[], _Result], *, within: timedelta, is_final: Callable[[RetryableError], bool] = lambda _: False
-) -> _Result:
+def retry_if_requested[Result](
+    send: Callable[[], Result], *, within: timedelta, is_final: Callable[[RetryableError], bool] = lambda _: False
+) -> Result:
     """Send a request, and repeat it after a RetryableError. No retry starts after `within`."""
     return retry(send, on=RetryableError, delays=_jitter_within(_DELAYS_SECONDS, within), is_final=is_final)
 
 
-def retry_if_throttled(send: Callable[[], _Result], *, within: timedelta) -> _Result:
+def retry_if_throttled[Result](send: Callable[[], Result], *, within: timedelta) -> Result:
     """Send a request, and repeat it after a little over a second if it is throttled. No retry starts after `within`."""
     return retry(send, on=ThrottledError, delays=_jitter_within([1.0] * _MAX_RETRIES, within))
 

@@ -151,7 +151,7 @@ def _parse_secret(content: bytes, *, where: str) -> Secret:
     """Decode kops' `fi.Secret`, a JSON object whose field Data is in base64."""
     try:
         return Secret(base64.b64decode(parse_json(content)["Data"], validate=True))
-    except (ValueError, LookupError, TypeError):
+    except ValueError, LookupError, TypeError:
         # The cause is dropped, because it can quote the content.
         raise SpecError(
             f"{where} is not a kops secret: expected a JSON object with the field Data in base64",

@@ -23,7 +23,7 @@ from contextlib import contextmanager, suppress
 from dataclasses import replace
 from datetime import datetime
 from enum import Enum
-from typing import TYPE_CHECKING, Literal, TypeVar
+from typing import TYPE_CHECKING, Literal
 
 from agents.errors import AccessError, AgentError, ConflictError, NotFoundError, SpecError, TransientError
 from agents.net.ca_bundle import get_certificate_hint
@@ -60,7 +60,6 @@ if TYPE_CHECKING:
 
 log = logging.getLogger(__name__)
 
-_Result = TypeVar("_Result")
 
 #: Matches obstore's error for a denied AbortMultipartUpload request.
 _DENIED_ABORT = re.compile(r"Error performing DELETE \S+\?uploadId=.*status code: 403")
@@ -256,7 +255,7 @@ class ObjectStore:
 
         try:
             return find_last_marker_time(self._clients.open_bucket(), f"{self._get_full_key(directory)}/")
-        except (AccessError, SpecError):
+        except AccessError, SpecError:
             return None
 
     def prune_on_overwrite(self, select: Callable[[str], bool]) -> None:
@@ -306,10 +305,10 @@ class ObjectStore:
             self._root, self._clients, prefix=join_key(self._prefix, check_key(prefix)), token=self._token
         )
 
-    def _send(self, key: str, request: Callable[[], _Result], pieces: ChunkIterator | None = None) -> _Result:
+    def _send[Result](self, key: str, request: Callable[[], Result], pieces: ChunkIterator | None = None) -> Result:
         """Send a request with obstore, and repeat it if the response asks for that."""
 
-        def attempt() -> _Result:
+        def attempt() -> Result:
             with self._translate_errors(key, pieces):
                 return request()
 

@@ -146,7 +146,7 @@ def may_request_aes256(bucket: S3BucketClient) -> bool:
             b"aws:kms"
             not in bucket.send_signed_request("GET", "?encryption=", needs="s3:GetEncryptionConfiguration").content
         )
-    except (AccessError, SpecError):
+    except AccessError, SpecError:
         return True
     except TransientError:  # The caller reports the denied write. The next write reads the setting again.
         return False

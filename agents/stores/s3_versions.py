@@ -6,7 +6,6 @@ s3:DeleteObjectVersion. kops grants both to control-plane nodes.
 
 from __future__ import annotations
 
-import os.path
 from collections.abc import Callable, Collection, Iterator, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime
@@ -15,6 +14,7 @@ from urllib.parse import quote
 from agents.errors import AccessError, NotFoundError, SpecError, TransientError
 from agents.stores.protocol import PROBE_PREFIX
 from agents.stores.s3_requests import S3BucketClient, parse_listing_xml
+from agents.values.prefixes import find_common_prefix
 
 _DELETE_PERMISSIONS = "s3:ListBucketVersions and s3:DeleteObjectVersion"
 #: Maximum number of listing requests when deleting versions. Each response lists up to 1,000 versions.
@@ -76,7 +76,7 @@ def delete_all_versions(bucket: S3BucketClient, names: Collection[str]) -> None:
         AccessError: If a policy or an object lock forbids the deletion.
         SpecError: If the service does not support versioning.
     """
-    prefix = os.path.commonprefix(list(names))  # noqa: RUF071 - S3 prefixes are compared by character
+    prefix = find_common_prefix(names or [""])
     wanted = frozenset(names)
     continuation = ""
     found: list[ListedVersion] = []

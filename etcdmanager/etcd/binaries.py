@@ -173,7 +173,7 @@ class EtcdBinaryFinder:
             result = self._host.run([etcd, "--version"], timeout=_VERSION_QUERY_TIMEOUT)
             match = re.search(r"etcd Version:\s*(\S+)", result.stdout)
             return Version.parse(match[1]) if match and result.ok else None
-        except (AccessError, NotFoundError, SpecError):
+        except AccessError, NotFoundError, SpecError:
             # An AccessError is expected for a binary in a noexec /tmp. It must not end the search.
             return None
 

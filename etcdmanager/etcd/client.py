@@ -22,7 +22,7 @@ from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from datetime import timedelta
-from typing import Self, TypeVar, cast
+from typing import Self, cast
 from urllib.parse import urlsplit
 
 import grpc
@@ -101,7 +101,6 @@ class EtcdLogin:
     secret: Secret
 
 
-_A = TypeVar("_A", bound=Message)
 #: Maps each response type of the etcd API to the method's gRPC path and request type. Every method has its own response
 #: type.
 _METHODS_BY_RESPONSE_TYPE = {
@@ -572,7 +571,9 @@ class EtcdClient:
     def _endpoint_list(self) -> str:
         return ",".join(self.endpoints)
 
-    async def _call_unary(self, response_type: type[_A], doing: str, deadline: timedelta, **fields: object) -> _A:
+    async def _call_unary[A: Message](
+        self, response_type: type[A], doing: str, deadline: timedelta, **fields: object
+    ) -> A:
         """Call the RPC method that returns `response_type`, with `fields` as the fields of the request."""
         metadata = await self.authenticate(deadline=deadline) if self._metadata is None else self._metadata
         try:
@@ -583,21 +584,21 @@ class EtcdClient:
                 raise
         return await self._send(response_type, doing, deadline, fields, await self.authenticate(deadline=deadline))
 
-    async def _send(
+    async def _send[A: Message](
         self,
-        response_type: type[_A],
+        response_type: type[A],
         doing: str,
         deadline: timedelta,
         fields: Mapping[str, object],
         metadata: CallMetadata = (),
-    ) -> _A:
+    ) -> A:
         path, request = _METHODS_BY_RESPONSE_TYPE[response_type]
         call = self.channel.unary_unary(
             path, request_serializer=request.SerializeToString, response_deserializer=response_type.FromString
         )
         try:
             with self.translate_errors(doing):
-                return cast("_A", await call(request(**fields), timeout=deadline.total_seconds(), metadata=metadata))
+                return cast("A", await call(request(**fields), timeout=deadline.total_seconds(), metadata=metadata))
         except AgentError as error:
             is_connection_error = error.code in {"etcd-unavailable", "etcd-tls"}
             if self._diagnose and is_connection_error and (cause := await asyncio.to_thread(self._diagnose)):

@@ -29,5 +29,5 @@ def extract_log_message(line: str) -> str:
     try:
         document = parse_json(line)
         return ": ".join(str(document[key]) for key in ("msg", "error") if document.get(key)) or line
-    except (ValueError, AttributeError):
+    except ValueError, AttributeError:
         return line

@@ -18,7 +18,6 @@ from dataclasses import dataclass
 from datetime import timedelta
 from functools import partial
 from itertools import chain
-from typing import Generic, TypeVar
 
 import grpc
 import grpc.aio
@@ -52,7 +51,7 @@ class WatchBatch:
 
 async def watch_all(
     client: EtcdClient, *, start: int, opened: timedelta = timedelta(seconds=5), merges_batches: bool = False
-) -> AsyncGenerator[WatchBatch, None]:
+) -> AsyncGenerator[WatchBatch]:
     """Yield all changes from revision `start` as they arrive, until the caller stops iterating.
 
     The first batch is empty and signals that the watch is established. Fragmented responses are merged, so that the
@@ -92,7 +91,7 @@ async def watch_all(
 
 async def _read_in_event_loop(
     client: EtcdClient, request: rpc_pb2.WatchRequest, metadata: CallMetadata, check: _ResponseCheck
-) -> AsyncGenerator[list[rpc_pb2.WatchResponse], None]:
+) -> AsyncGenerator[list[rpc_pb2.WatchResponse]]:
     call = client.channel.stream_stream(*_METHOD)(None, metadata=metadata)
     try:
         with client.translate_errors(_DOING):
@@ -107,7 +106,7 @@ async def _read_in_event_loop(
 
 async def _read_in_thread(
     client: EtcdClient, request: rpc_pb2.WatchRequest, metadata: CallMetadata, check: _ResponseCheck
-) -> AsyncGenerator[list[rpc_pb2.WatchResponse], None]:
+) -> AsyncGenerator[list[rpc_pb2.WatchResponse]]:
     """Read with half the context switches, which gRPC allows only for a call that ends its stream of requests.
 
     etcd continues such a watch. Its gRPC proxy cancels it at once, and is then read in the event loop instead.
@@ -167,15 +166,13 @@ _BUSY_MESSAGES = 20
 #: Reading pauses at this size until the consumer has taken the messages.
 _MAX_PENDING_BYTES = 1 << 20
 
-_M = TypeVar("_M", bound=Message)
 
-
-async def read_in_groups(stream: Iterable[_M], *, cancel: Callable[[], object]) -> AsyncGenerator[list[_M], None]:
+async def read_in_groups[M: Message](stream: Iterable[M], *, cancel: Callable[[], object]) -> AsyncGenerator[list[M]]:
     """Yield the stream's messages in order, and raise its error after the last of them.
 
     `cancel` is called at the end, and must unblock the thread that reads the stream.
     """
-    reader = _Reader[_M]()
+    reader = _Reader[M]()
     thread = asyncio.get_running_loop().run_in_executor(None, reader.read, stream)
     thread.add_done_callback(lambda _: reader.has_news.set())
     try:
@@ -190,7 +187,7 @@ async def read_in_groups(stream: Iterable[_M], *, cancel: Callable[[], object]) 
         await asyncio.gather(thread, return_exceptions=True)
 
 
-class _Reader(Generic[_M]):
+class _Reader[M: Message]:
     """The messages between the thread, which calls `read`, and the event loop, which calls the other methods."""
 
     def __init__(self) -> None:
@@ -198,10 +195,10 @@ class _Reader(Generic[_M]):
         self._changed = threading.Condition()
         self._pending_bytes = 0
         self._is_stopped = False
-        self.pending: list[_M] = []
+        self.pending: list[M] = []
         self.has_news = asyncio.Event()
 
-    def read(self, stream: Iterable[_M]) -> None:
+    def read(self, stream: Iterable[M]) -> None:
         arrivals = deque[float](maxlen=_BUSY_MESSAGES)
         for message in stream:
             arrivals.append(time.monotonic())
@@ -216,7 +213,7 @@ class _Reader(Generic[_M]):
                     delay = _WINDOW_SECONDS if is_busy else 0
                     self._loop.call_soon_threadsafe(self._loop.call_later, delay, self.has_news.set)
 
-    def take(self) -> list[_M]:
+    def take(self) -> list[M]:
         self.has_news.clear()
         with self._changed:
             messages = self.pending

@@ -84,7 +84,7 @@ class FileDiscovery:
                 peers.append(parse_peer_file(self._host.read(path), where=path))
             except SpecError as error:
                 log.warning("skipping invalid peer discovery file: %s", error)
-            except (NotFoundError, ConflictError):
+            except NotFoundError, ConflictError:
                 continue  # The file was deleted after the listing, or it is a directory such as lost+found.
         return tuple(peers)
 

@@ -22,7 +22,7 @@ from contextlib import suppress
 from dataclasses import dataclass, is_dataclass, replace
 from datetime import datetime, timedelta
 from enum import Enum
-from typing import Any, TypeVar
+from typing import Any
 
 from google.protobuf.descriptor import Descriptor, FieldDescriptor
 from google.protobuf.message import Message
@@ -40,8 +40,6 @@ SERVICES = tuple(
     for service in proto.DESCRIPTOR.services_by_name.values()
 )
 
-M = TypeVar("M", bound=Message)
-T = TypeVar("T")
 
 #: Dataclass fields whose protobuf field has a different name.
 _WIRE_FIELD_NAMES = {
@@ -55,7 +53,7 @@ _WIRE_FIELD_NAMES = {
 _REQUIRED_FIELDS = {m.EtcdCluster: "token", m.EtcdState: "cluster"}
 
 
-def to_wire(kind: type[M], value: object = None, **others: object) -> M:
+def to_wire[M: Message](kind: type[M], value: object = None, **others: object) -> M:
     """Build a protobuf message of type `kind` from the fields of `value` and the extra fields in `others`.
 
     The values in `others` may be scalars, protobuf messages or dataclasses from `messages`.
@@ -71,7 +69,7 @@ def to_wire(kind: type[M], value: object = None, **others: object) -> M:
     )
 
 
-def from_wire(kind: type[T], message: Message) -> T:
+def from_wire[T](kind: type[T], message: Message) -> T:
     """Convert a protobuf message to a dataclass of type `kind`.
 
     Raises:

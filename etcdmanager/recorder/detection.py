@@ -193,6 +193,6 @@ def _exists(path: Path) -> bool:
     with translate_os_errors("read", str(path)):
         try:
             path.stat()
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             return False
     return True

@@ -451,5 +451,5 @@ def _read_certificate_expiry(connection: EtcdConnection) -> dict[tuple[str, str]
         return {
             (connection.certificate_file, "client"): get_not_after(read_user_file(Path(connection.certificate_file)))
         }
-    except (AgentError, OSError):  # The next connection reports the error.
+    except AgentError, OSError:  # The next connection reports the error.
         return {}

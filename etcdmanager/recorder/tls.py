@@ -76,7 +76,7 @@ def _diagnose(settings: EtcdConnection, endpoint: str, tls: ClientTls | None) ->
         return None
     try:
         finding = _check_plain_endpoint(endpoint) if tls is None else _check_tls_endpoint(settings, endpoint, tls)
-    except (OSError, UnicodeError, VerificationError):
+    except OSError, UnicodeError, VerificationError:
         return None
     if finding is None:
         return None

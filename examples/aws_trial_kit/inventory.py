@@ -65,6 +65,6 @@ class Inventory:
         client = self._clients["elbv2"]
         try:
             (description,) = client.describe_tags(ResourceArns=[arn])["TagDescriptions"]
-        except (client.exceptions.LoadBalancerNotFoundException, client.exceptions.TargetGroupNotFoundException):
+        except client.exceptions.LoadBalancerNotFoundException, client.exceptions.TargetGroupNotFoundException:
             return False
         return {"Key": _CLUSTER_TAG, "Value": self._trial.cluster} in description.get("Tags", ())

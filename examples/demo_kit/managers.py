@@ -139,7 +139,7 @@ class DemoManagers:
         try:
             pid = int(json.loads((self.directory / "data" / name / "etcd.run.json").read_text())["pid"])
             command = Path(f"/proc/{pid}/cmdline").read_bytes()
-        except (OSError, ValueError, KeyError):
+        except OSError, ValueError, KeyError:
             return None
         return pid if command.split(b"\0")[0].endswith(b"etcd") else None
 
@@ -148,7 +148,7 @@ class DemoManagers:
         path = Path(self.store_url.removeprefix("file://")) / "control/_lock.json"
         try:
             return str(json.loads(path.read_text())["holder"])
-        except (OSError, ValueError, KeyError):
+        except OSError, ValueError, KeyError:
             return ""
 
     def create_client(self, name: str) -> EtcdClient:

@@ -22,7 +22,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import timedelta
 from pathlib import Path
-from typing import BinaryIO
+from typing import TYPE_CHECKING, BinaryIO
 
 from agents.errors import AgentError, DeadlineError, SpecError, TransientError, VerificationError
 from agents.host.atomic import sync_directory
@@ -31,6 +31,9 @@ from agents.values.counts import count_of
 from agents.values.sizes import format_size
 from nodeup.activity import report_transfer
 from nodeup.assets.transport import OFFLINE, DownloadStream, DownloadTransport
+
+if TYPE_CHECKING:
+    from _hashlib import _HashObjectWithOptionalLength as Hasher
 
 #: Time after which the next mirror is tried in parallel with a slow one. A healthy mirror starts sending within a
 #: second, so three seconds indicate a slow CDN. kops users have seen a 30 MB download take 69 s.
@@ -306,7 +309,7 @@ class _DownloadAttempt:
             os.fsync(file.fileno())
         self._verify_download(format_digest(hasher), stream.total_bytes)
 
-    def _receive(self, stream: DownloadStream, file: BinaryIO, hasher: hashlib._Hash) -> None:
+    def _receive(self, stream: DownloadStream, file: BinaryIO, hasher: Hasher) -> None:
         written = flushed = file.tell()
         for chunk in stream.pieces:
             if self._stopping.is_set():
@@ -363,12 +366,12 @@ class _DownloadAttempt:
         raise VerificationError(f"{self.url}: {size}, expected {self._sha256}", code="asset-hash")
 
 
-def create_hasher(expected: str | None) -> hashlib._Hash:
+def create_hasher(expected: str | None) -> Hasher:
     """Return a hasher for an expected hash, which is a bare SHA-256 or "<algorithm>:<hex>"."""
     return hashlib.new((expected or "").rpartition(":")[0] or "sha256")
 
 
-def format_digest(hasher: hashlib._Hash) -> str:
+def format_digest(hasher: Hasher) -> str:
     """Return a hasher's digest in the format that `create_hasher` accepts."""
     return f"{hasher.name}:{hasher.hexdigest()}".removeprefix("sha256:")
 

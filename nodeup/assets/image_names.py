@@ -17,6 +17,7 @@ import re
 import shutil
 import tarfile
 from collections.abc import Callable, Iterator, Mapping
+from compression import zstd
 from pathlib import Path
 
 from agents.codec.documents import as_list, as_mapping, parse_json
@@ -30,12 +31,12 @@ _REFERENCE = "org.opencontainers.image.ref.name"
 #: containerd's size limit for these JSON documents.
 _LARGEST_DOCUMENT_BYTES = 20 << 20
 #: The opener for each compression format, keyed by its magic bytes.
-_COMPRESSIONS: Mapping[bytes, Callable[[Path], gzip.GzipFile | lzma.LZMAFile | bz2.BZ2File]] = {
+_COMPRESSIONS: Mapping[bytes, Callable[[Path], gzip.GzipFile | lzma.LZMAFile | bz2.BZ2File | zstd.ZstdFile]] = {
     b"\x1f\x8b": gzip.GzipFile,
     b"\xfd7zXZ\0": lzma.LZMAFile,
     b"BZh": bz2.BZ2File,
+    b"\x28\xb5\x2f\xfd": zstd.ZstdFile,
 }
-_ZSTD = b"\x28\xb5\x2f\xfd"
 
 
 def normalize_image_name(text: str) -> str:
@@ -62,11 +63,8 @@ def normalize_image_name(text: str) -> str:
 def read_archive_image_names(archive: Path) -> tuple[str, ...]:
     """Return the sorted names that containerd will give the images in an archive.
 
-    Images that have only a tag are omitted, because containerd names them after the date of the import. The result is
-    empty for a zstd archive, which Python cannot open.
+    Images that have only a tag are omitted, because containerd names them after the date of the import.
     """
-    if is_zstd(archive):
-        return ()
     try:
         with tarfile.open(archive, "r:") as tar:
             documents = dict(_iter_metadata_documents(tar))
@@ -80,13 +78,8 @@ def read_archive_image_names(archive: Path) -> tuple[str, ...]:
         ) from error
 
 
-def is_zstd(archive: Path) -> bool:
-    """Return True if the file is compressed with zstd, which the Python standard library does not support."""
-    return _read_magic_bytes(archive).startswith(_ZSTD)
-
-
 def decompress(archive: Path, plain: Path) -> bool:
-    """Decompress a gzip, xz or bzip2 file to `plain`. For any other file, write nothing and return False."""
+    """Decompress a gzip, xz, bzip2 or zstd file to `plain`. For any other file, write nothing and return False."""
     head = _read_magic_bytes(archive)
     opened = next((opener for magic, opener in _COMPRESSIONS.items() if head.startswith(magic)), None)
     if opened is None:

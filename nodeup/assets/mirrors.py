@@ -136,7 +136,7 @@ def parse_docker_logins(secret: Secret | None, warn: Callable[..., None]) -> Ite
             address: parse_credentials(as_mapping(entry, where=""))
             for address, entry in as_mapping(auths, where="").items()
         }
-    except (ValueError, KeyError, SpecError):
+    except ValueError, KeyError, SpecError:
         # The parse error is not logged, because it may quote the secret.
         warn(
             'ignoring invalid secret dockerconfig: expected the format that `docker login` writes, {"auths": '

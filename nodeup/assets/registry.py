@@ -23,7 +23,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from datetime import timedelta
 from pathlib import Path, PurePosixPath
-from typing import IO, TypeVar
+from typing import IO
 from urllib.parse import urlsplit
 
 from agents.codec.documents import as_mapping, parse_json
@@ -65,8 +65,6 @@ _MANIFEST_MEDIA_TYPES = (
     "application/vnd.oci.image.manifest.v1+json",
     "application/vnd.docker.distribution.manifest.v2+json",
 )
-
-_Result = TypeVar("_Result")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -314,12 +312,12 @@ class RegistryClient:
         return str(body.get("token") or body.get("access_token") or "")
 
 
-def pull_from_any_registry(
+def pull_from_any_registry[Result](
     image: str,
     mirrors: Sequence[tuple[str, str]],
     access: RegistryAccess | None,
-    pull: Callable[[RegistryClient], _Result],
-) -> _Result:
+    pull: Callable[[RegistryClient], Result],
+) -> Result:
     """Call `pull` for each mirror of an image and then for its registry, and return the first result.
 
     If all calls fail, raise the only error, or a TransientError that lists all of them.

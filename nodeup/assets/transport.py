@@ -17,7 +17,6 @@ from dataclasses import dataclass
 from datetime import timedelta
 from http import HTTPStatus
 from pathlib import Path
-from typing import TypeVar
 
 from agents.clock import Clock, SystemClock
 from agents.errors import AccessError, AgentError, NotFoundError, RefusedError, SpecError, TransientError
@@ -34,7 +33,6 @@ CHUNK_BYTES = 1 << 19
 #: Error code for a download that is refused because the transport is offline.
 OFFLINE = "offline"
 
-_Response = TypeVar("_Response")
 
 _RESOLVED_DIRECTORY = Path("/run/systemd/resolve")
 #: The gap is usually shorter than a second. This also allows for a DHCP request that has to be repeated.
@@ -168,9 +166,9 @@ class DownloadTransport:
         )
 
 
-def send_despite_dns_gap(
-    send: Callable[[], _Response], *, clock: Clock = _SYSTEM_CLOCK, resolved_directory: Path = _RESOLVED_DIRECTORY
-) -> _Response:
+def send_despite_dns_gap[T](
+    send: Callable[[], T], *, clock: Clock = _SYSTEM_CLOCK, resolved_directory: Path = _RESOLVED_DIRECTORY
+) -> T:
     """Return the result of `send`. Only temporary lookup failures are retried, and only on a machine with resolved."""
     return retry(
         send,

@@ -64,7 +64,7 @@ def fetch_instance_credentials(metadata: Metadata) -> AwsCredentials:
             secret_access_key=Secret(str(document["SecretAccessKey"])),
             session_token=Secret(str(document["Token"])),
         )
-    except (ValueError, KeyError, TypeError):
+    except ValueError, KeyError, TypeError:
         # Use `from None`, because the chained exception would leak the credentials into a traceback.
         raise TransientError(
             f"the metadata service has no credentials for role {role} yet", code="bootstrap-no-credentials"

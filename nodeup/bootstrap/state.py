@@ -205,7 +205,7 @@ def ensure_key_pairs(host: Host, names: Iterable[str]) -> dict[str, bytes]:
     for name in names:
         try:
             public_keys[name] = export_public_key_pem(Secret(host.read(key_path(name))))
-        except (NotFoundError, VerificationError):
+        except NotFoundError, VerificationError:
             key = take_rsa_key()
             host.write(key_path(name), key.reveal(), mode=0o600)
             public_keys[name] = export_public_key_pem(key)
@@ -268,7 +268,7 @@ def read_request(host: Host) -> RequiredCertificates | None:
             ca=str(document["ca"]).encode(),
             base_url=str(document["baseURL"]),
         )
-    except (NotFoundError, ValueError, KeyError, TypeError, AttributeError):
+    except NotFoundError, ValueError, KeyError, TypeError, AttributeError:
         return None
 
 

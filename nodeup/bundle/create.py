@@ -185,7 +185,7 @@ def read_executable_architecture(path: Path) -> str | None:
                 header = head[member.offset_data :][:20]
                 if member.isfile() and header.startswith(b"\x7fELF"):
                     return _ELF_MACHINES.get(header[18:])
-    except (lzma.LZMAError, tarfile.TarError):
+    except lzma.LZMAError, tarfile.TarError:
         return None
     return None
 

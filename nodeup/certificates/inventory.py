@@ -165,7 +165,7 @@ def inspect_certificate(
         certificate = load_certificate(pem)
         renew_at = compute_renewal_time(pem)
         state = _determine_state(place, pem, key_content, now=now, renew_at=renew_at)
-    except (AgentError, ValueError):
+    except AgentError, ValueError:
         return InspectedCertificate(place=place, state=CertificateState.UNREADABLE)
     return InspectedCertificate(
         place=place,

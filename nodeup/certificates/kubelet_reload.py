@@ -36,7 +36,7 @@ def find_reloading_kubelet(steps: Iterable[object], host: Host, context: RunCont
         flags = b"".join(host.read(path) for path in unit.get_setting_values("EnvironmentFile"))
         certificate = host.read(CLIENT_CERTIFICATE)
         stays_valid = get_not_before(certificate) <= context.now() < get_not_after(certificate) - _RELOAD_TIME
-    except (NotFoundError, VerificationError):
+    except NotFoundError, VerificationError:
         return None
     if not stays_valid or RELOADING_KUBECONFIG.encode() not in flags:
         return None

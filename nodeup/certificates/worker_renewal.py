@@ -14,7 +14,6 @@ import logging
 from collections.abc import Callable, Mapping
 from dataclasses import replace
 from datetime import timedelta
-from typing import TypeVar
 
 from agents.clock import Clock
 from agents.errors import ConflictError, DeadlineError, RefusedError, SpecError, TransientError, none_on_error
@@ -28,7 +27,6 @@ from nodeup.bootstrap import state
 
 log = logging.getLogger(__name__)
 
-_Result = TypeVar("_Result")
 
 KUBECONFIG = "/var/lib/kubelet/kubeconfig"
 #: Time to wait for the renewed certificates. Control-plane nodes poll every 10 seconds and renew one node every 20
@@ -84,7 +82,7 @@ def _request_and_wait(
     """Request renewal of all certificates, wait until all are issued, and return them keyed by name."""
     delays = delays_within(clock, RENEWAL_TIMEOUT, _POLL_INTERVAL)
 
-    def send(call: Callable[[], _Result]) -> _Result:
+    def send[Result](call: Callable[[], Result]) -> Result:
         # protokube repeats a routine renewal, but a rollout would stop because one API server restarts.
         return retry(call, on=TransientError, delays=delays if attempt else (), sleep=clock.sleep)
 

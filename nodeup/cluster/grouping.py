@@ -4,13 +4,9 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Callable, Iterable
-from typing import TypeVar
-
-_K = TypeVar("_K")
-_V = TypeVar("_V")
 
 
-def group_by(values: Iterable[_V], key: Callable[[_V], _K]) -> defaultdict[_K, list[_V]]:
+def group_by[V, K](values: Iterable[V], key: Callable[[V], K]) -> defaultdict[K, list[V]]:
     """Return the values of each key in their original order. Any other key has an empty list."""
     groups = defaultdict(list)
     for value in values:

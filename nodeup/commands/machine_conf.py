@@ -82,7 +82,7 @@ def read_unit_args(host: Host) -> list[str]:
             lines = host.read(f"{directory}/{UNIT}").decode(errors="replace").splitlines()
             command = next((line.partition("=")[2] for line in lines if line.startswith("ExecStart=")), "")
             return translate_upstream_args(shlex.split(command.replace("%%", "%").replace("$$", "$"))[1:])
-        except (AgentError, ValueError):
+        except AgentError, ValueError:
             continue
     return []
 

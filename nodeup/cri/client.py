@@ -9,7 +9,7 @@ import os
 from collections import Counter
 from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
-from typing import Self, TypeVar
+from typing import Self
 
 # This must be set before grpc is imported. nodeup starts child processes, and grpc's fork handlers can crash them.
 os.environ.setdefault("GRPC_ENABLE_FORK_SUPPORT", "0")
@@ -24,8 +24,6 @@ from nodeup.cri.proto import runtime_pb2 as messages
 
 _REQUEST_TIMEOUT = timedelta(seconds=20)
 _LABEL_PREFIX = "io.kubernetes."
-
-_Response = TypeVar("_Response")
 
 
 class ContainerRuntimeClient:
@@ -155,22 +153,22 @@ class ContainerRuntimeClient:
             pull.auth.username, _, pull.auth.password = login.reveal().decode(errors="replace").partition(":")
         self._call("PullImage", pull, messages.PullImageResponse.FromString, timeout=timeout, service="ImageService")
 
-    def _call(
+    def _call[Response](
         self,
         name: str,
         request: object,
-        parse: Callable[[bytes], _Response],
+        parse: Callable[[bytes], Response],
         *,
         timeout: timedelta = _REQUEST_TIMEOUT,
         service: str = "RuntimeService",
-    ) -> _Response:
+    ) -> Response:
         call = self._channel.unary_unary(
             f"/runtime.v1.{service}/{name}",
             request_serializer=lambda message: message.SerializeToString(),
             response_deserializer=parse,
         )
         try:
-            response: _Response = call(request, timeout=timeout.total_seconds())
+            response: Response = call(request, timeout=timeout.total_seconds())
         except grpc.RpcError as error:
             raise TransientError(
                 f"request {name} to the container runtime at {self._socket} failed: {error.details()}"

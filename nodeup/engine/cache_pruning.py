@@ -157,5 +157,5 @@ def _read_previous_uses(host: Host) -> list[list[str]]:
     try:
         document = parse_json(host.read(USAGE_FILE))
         return [[str(name) for name in run] for run in document]
-    except (NotFoundError, ValueError, TypeError):
+    except NotFoundError, ValueError, TypeError:
         return []

@@ -18,7 +18,6 @@ import logging
 from collections.abc import Iterable
 from dataclasses import asdict, dataclass, replace
 from datetime import datetime
-from typing import TypeVar
 
 from agents.codec.decode import decode
 from agents.codec.documents import load_json
@@ -31,7 +30,6 @@ from nodeup.resources.revert import SAVED_VERSIONS_DIRECTORY, SavedVersion
 
 log = logging.getLogger(__name__)
 
-_Record = TypeVar("_Record")
 
 RUNS = f"{STATE_DIRECTORY}/runs"
 #: Five runs are enough to roll back an upgrade that was attempted, fixed and attempted again.
@@ -177,7 +175,7 @@ def prune_history(
         host.remove(f"{SAVED_VERSIONS_DIRECTORY}/{digest}")
 
 
-def read_record(host: Host, kind: type[_Record], path: str) -> _Record:
+def read_record[Record](host: Host, kind: type[Record], path: str) -> Record:
     """Decode one of the engine's JSON files into a dataclass."""
     return decode(kind, load_json(host.read(path), where=path), where=path).value
 

@@ -47,7 +47,7 @@ def build_certificate_finder(host: Host, resources: Iterable[AnyResource]) -> In
                 return _extract_leaf_certificate(host.read(cert)), Secret(host.read(key))
             config = configs.get((producer, cert_output, key_output))
             return None if config is None else _parse_kubeconfig_credentials(host.read(config))
-        except (NotFoundError, SpecError):
+        except NotFoundError, SpecError:
             return None
 
     return find

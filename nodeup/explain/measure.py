@@ -20,7 +20,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, fields, is_dataclass, replace
 from enum import Enum
 from functools import partial
-from typing import TYPE_CHECKING, Generic, TypeVar
+from typing import TYPE_CHECKING
 
 from agents.codec.documents import dump_yaml, load_yaml
 from agents.errors import AgentError, none_on_error
@@ -34,12 +34,10 @@ from nodeup.spec.node import NodeSpec, decode_node_spec
 if TYPE_CHECKING:
     from _typeshed import DataclassInstance
 
-Value = TypeVar("Value")
 
 #: Splits text into lines. Each flag in a long line of flags (as in an environment file) counts as a separate line.
 _LINE_SEPARATOR = re.compile(r"\n| (?=--)|(?<=\")(?=--)")
 
-DataclassT = TypeVar("DataclassT", bound="DataclassInstance")
 
 #: Maps each field of `BootConfig` to its key in the boot configuration file.
 _BOOT_KEYS: Mapping[str, str] = {
@@ -87,7 +85,7 @@ _QUANTITY = re.compile(r"\d+(\.\d+)?[a-zA-Z%]{0,2}")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class InputInfluence(Generic[Value]):
+class InputInfluence[Value]:
     """An input of the plan that affects the explained item, with the results of changing that input."""
 
     source: InputSource
@@ -138,7 +136,7 @@ class InputVariation:
     made: tuple[Callable[[], PlanContext], ...]
 
 
-def measure_influences(
+def measure_influences[Value](
     base: Value, project: Callable[[PlanContext], Value], inputs: Iterable[InputVariation]
 ) -> tuple[InputInfluence[Value], ...]:
     """Return the inputs that change the result if they are given a different value, in input order.
@@ -153,7 +151,7 @@ def measure_influences(
             try:
                 result = project(make())
             # Planners may raise any of these errors for an artificial value that no real cluster has.
-            except (AgentError, ValueError, LookupError, TypeError):
+            except AgentError, ValueError, LookupError, TypeError:
                 rejected += 1
                 continue
             if result != base:
@@ -325,7 +323,7 @@ def _find_changed_lines(lines: list[str], other: list[str]) -> set[int]:
     return {index for kind, begin, end, _, _ in matcher.get_opcodes() if kind != "equal" for index in range(begin, end)}
 
 
-def _replace_field(value: DataclassT, name: str, other: object) -> DataclassT:
+def _replace_field[DataclassT: "DataclassInstance"](value: DataclassT, name: str, other: object) -> DataclassT:
     """Return a copy of a dataclass with one field replaced. The field's name is chosen at run time."""
     return replace(value, **{name: other})
 

@@ -195,7 +195,7 @@ def _has_flags(resource: AnyResource) -> bool:
 def _parse_config_file(path: str, text: str) -> object:
     try:
         return tomllib.loads(text) if path.endswith(".toml") else load_yaml(text, where=path)
-    except (AgentError, ValueError):
+    except AgentError, ValueError:
         return None
 
 

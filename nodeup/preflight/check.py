@@ -6,7 +6,6 @@ import os
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
-from typing import TypeVar
 
 from agents.errors import AgentError, NotFoundError, SpecError, VerificationError, capture_error
 from agents.exit_codes import ExitCode
@@ -45,7 +44,6 @@ _PARALLEL_GROUPS = 12
 _PARALLEL_CLUSTERS = 4
 _CLUSTER_FILES = ("config", "cluster-completed.spec", "kops-version.txt")
 
-_T = TypeVar("_T")
 _TIMEOUT = timedelta(seconds=10)
 
 
@@ -346,7 +344,7 @@ def _explain_failed_restore(etcd: EtcdReport, error: AgentError) -> Finding:
     )
 
 
-def _read(state: str, cluster: str, read: Callable[[KubeApi], Iterable[_T]]) -> tuple[_T, ...]:
+def _read[T](state: str, cluster: str, read: Callable[[KubeApi], Iterable[T]]) -> tuple[T, ...]:
     """Raise the first error if no kubeconfig works."""
     errors = []
     for login in list_unattended_logins(cluster):

@@ -220,7 +220,7 @@ def _try_remove_with_rm(host: Host, path: str) -> bool:
     """
     try:
         return host.run(("rm", "-rf", "--one-file-system", "--", path), timeout=_REMOVE_TREE_TIMEOUT).ok
-    except (NotFoundError, RefusedError):
+    except NotFoundError, RefusedError:
         return False
 
 

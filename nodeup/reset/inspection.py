@@ -251,7 +251,7 @@ def _read_command_output(host: Host, *argv: str, required: bool = False) -> str:
     """
     try:
         result = host.run(argv, timeout=_COMMAND_TIMEOUT)
-    except (NotFoundError, RefusedError):
+    except NotFoundError, RefusedError:
         # Either the tool is not installed, so there is no state of it to clean up, or the target is a directory in
         # which no commands run.
         return ""

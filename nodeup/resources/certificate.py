@@ -144,7 +144,7 @@ class Certificate:
                 return None
             key = Secret(host.read(self._storage_path("key")))
             load_private_key(key)
-        except (NotFoundError, VerificationError):
+        except NotFoundError, VerificationError:
             return None
         return key
 

@@ -12,7 +12,7 @@ from pathlib import Path
 from agents.codec.documents import parse_json
 from agents.errors import AgentError, NotFoundError, RefusedError, TransientError
 from agents.host.protocol import CommandResult, Host
-from nodeup.assets.ctr import build_ctr_command, run_while_progressing, transfer_image
+from nodeup.assets.ctr import build_ctr_command, transfer_image
 from nodeup.paths import STATE_DIRECTORY
 from nodeup.render.containerd_config import CERTS_DIRECTORY
 from nodeup.resources.context import RunContext
@@ -41,7 +41,7 @@ class ImageArchive:
         """Return this resource if all images from an earlier import are still in containerd, and None otherwise."""
         try:
             names = parse_json(host.read(self._record_path))
-        except (NotFoundError, ValueError):
+        except NotFoundError, ValueError:
             return None
         present = _list_image_names(host)
         return self if isinstance(names, list) and names and present.issuperset(str(name) for name in names) else None
@@ -146,7 +146,7 @@ class ImageFiles:
         """Compare the installed files with the record of the last extraction. Return None if there is no record."""
         try:
             record = parse_json(host.read(self._record_path))
-        except (NotFoundError, ValueError):
+        except NotFoundError, ValueError:
             return None
         if not isinstance(record, dict) or record.get("image") != self.image:
             return replace(self, image=str(record.get("image")) if isinstance(record, dict) else "")
@@ -198,7 +198,7 @@ def _list_image_names(host: Host) -> frozenset[str]:
     """Return the image names in containerd, or an empty set if containerd is not running."""
     try:
         result = host.run([*build_ctr_command(host), "images", "list", "--quiet"], timeout=QUERY_DEADLINE)
-    except (NotFoundError, RefusedError):
+    except NotFoundError, RefusedError:
         return frozenset()
     return frozenset(result.stdout.split()) if result.ok else frozenset()
 
@@ -209,25 +209,13 @@ def _as_plain_tar(archive: str, host: Host) -> Iterator[str]:
 
     containerd 1 imports only plain tar files. containerd 2 also accepts gzip and zstd.
     """
-    from nodeup.assets.image_names import decompress, is_zstd
+    from nodeup.assets.image_names import decompress
 
     # Use a file name that cache pruning recognizes, so that the temporary copy is removed if a crash leaves it behind.
     copy = f"{archive}_plain"
     local = Path(host.local_path(archive))
     local_copy = Path(host.local_path(copy))
     try:
-        if decompress(local, local_copy) or (is_zstd(local) and _decompress_zstd(archive, copy, host)):
-            yield copy
-        else:
-            yield archive
+        yield copy if decompress(local, local_copy) else archive
     finally:
         local_copy.unlink(missing_ok=True)
-
-
-def _decompress_zstd(archive: str, copy: str, host: Host) -> bool:
-    """Decompress a zstd file. Return False if that fails or the zstd binary is not installed."""
-    argv = ["zstd", "--decompress", "--quiet", "--force", archive, "-o", copy]
-    try:
-        return run_while_progressing(host, argv, lambda: host.stat(copy)).ok
-    except NotFoundError:
-        return False

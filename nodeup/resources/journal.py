@@ -166,5 +166,5 @@ def _load_digest_cache(host: Host) -> dict[str, _CachedDigest]:
             str(path): _CachedDigest(int(entry[0]), int(entry[1]), int(entry[2]), str(entry[3]))
             for path, entry in document.items()
         }
-    except (AccessError, NotFoundError, ValueError, AttributeError, IndexError, TypeError):
+    except AccessError, NotFoundError, ValueError, AttributeError, IndexError, TypeError:
         return {}

@@ -484,7 +484,7 @@ def _has_file_open(host: Host, pid: int, path: str) -> bool:
     directory = f"/proc/{pid}/fd"
     try:
         names = host.list(directory)
-    except (NotFoundError, AccessError, ConflictError):
+    except NotFoundError, AccessError, ConflictError:
         return False
     return any(
         stat is not None and stat.target == path for stat in (host.stat(f"{directory}/{name}") for name in names)
@@ -495,5 +495,5 @@ def _read_command_line(host: Host, pid: int) -> str:
     try:
         argv = filter(None, read_host_text(host, f"/proc/{pid}/cmdline").split("\0"))
         return " ".join(argv)[:80] or read_host_text(host, f"/proc/{pid}/comm").strip()
-    except (NotFoundError, AccessError):
+    except NotFoundError, AccessError:
         return ""

@@ -79,7 +79,7 @@ def query_systemctl(host: Host, *arguments: str) -> str | None:
     """Return systemctl's output, or None if systemctl is unavailable or fails."""
     try:
         result = run_command(host, ["systemctl", *arguments], timeout=QUERY_DEADLINE)
-    except (RefusedError, NotFoundError):
+    except RefusedError, NotFoundError:
         return None
     return result.stdout if result.ok else None
 
@@ -105,7 +105,7 @@ def read_last_log_lines(host: Host, name: str, lines: int = 5, *, invocation: st
             log_lines = _read_journal(host, match, lines)
             if ends_with_stack_trace(log_lines):
                 log_lines = cut_stack_trace(_read_journal(host, match, _MAX_STACK_TRACE_LINES))
-        except (RefusedError, NotFoundError):
+        except RefusedError, NotFoundError:
             return ()
         if log_lines:
             return log_lines[-lines:]

@@ -6,7 +6,6 @@ import logging
 from collections.abc import Callable
 from datetime import timedelta
 from functools import lru_cache
-from typing import TypeVar
 
 from agents.clock import Clock
 from agents.errors import TransientError
@@ -18,10 +17,8 @@ log = logging.getLogger(__name__)
 PATIENCE = timedelta(minutes=3)
 _INTERVAL = timedelta(seconds=2)
 
-_T = TypeVar("_T")
 
-
-def retry_transient(clock: Clock, attempt: Callable[[], _T]) -> _T:
+def retry_transient[T](clock: Clock, attempt: Callable[[], T]) -> T:
     """Return the result of `attempt`, which must be idempotent. Raise its TransientError after `PATIENCE`."""
     # The cache suppresses a message that is the same as the previous one.
     warn = lru_cache(maxsize=1)(lambda message: log.warning("retrying: %s", message))

@@ -157,7 +157,7 @@ def _read_current_validity(host: Host, name: str) -> timedelta | None:
 
     try:
         return get_issued_lifetime(host.read(stored_certificate_path(name)))
-    except (NotFoundError, VerificationError):
+    except NotFoundError, VerificationError:
         return None
 
 

@@ -125,6 +125,6 @@ def read_started_units(host: Host) -> tuple[dict[str, tuple[str, ...]], frozense
             inputs[str(document["unit"])] = tuple(sorted(path for path in document["inputs"] if path != "definition"))
             if document.get("hook"):
                 hooks.add(str(document["unit"]))
-        except (NotFoundError, ValueError, KeyError, TypeError):
+        except NotFoundError, ValueError, KeyError, TypeError:
             continue
     return inputs, frozenset(hooks)

@@ -113,7 +113,7 @@ class AddonCache:
             return open_store(url, environment=self._environment).read("")
         try:
             return self._read_blob(url)
-        except (NotFoundError, AccessError):
+        except NotFoundError, AccessError:
             # Retry with the URL percent-decoded, because upstream decodes object URLs. AccessError is included, because
             # S3 reports a missing key as access denied if the caller may not list the bucket.
             if unquote(url) == url:

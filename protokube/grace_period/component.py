@@ -254,7 +254,7 @@ class GracePeriodController:
         self._report_action(api, volume, action)
         try:
             self._inventory.put(self._executor.execute(api, volume, action))
-        except (ConflictError, NotFoundError):
+        except ConflictError, NotFoundError:
             return  # The watch delivers the newer version.
         except ApiServerUnreachableError:
             raise

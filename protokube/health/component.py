@@ -13,7 +13,6 @@ import threading
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import timedelta
-from typing import TypeVar
 
 from agents.clock import Clock
 from agents.codec.decode import decode
@@ -57,7 +56,6 @@ _CATCH_UP_INTERVAL = timedelta(seconds=0.5)
 _REBOOT_INTERVAL = timedelta(minutes=1)
 #: The API server requires this namespace for Events about objects that have no namespace.
 _EVENTS_PATH = "/api/v1/namespaces/default/events"
-_T = TypeVar("_T")
 _NODEUP_TIMEOUT = timedelta(minutes=3)
 _LOW_PRIORITY = ("nice", "-n", "10")
 #: Every node runs these checks, so they avoid requests to the state store and to registries. The network findings are
@@ -217,7 +215,7 @@ def list_findings(host: Host, nodeup: str) -> tuple[Finding, ...]:
     return _run_nodeup(host, nodeup, ("doctor", *_SKIPPED), _Diagnosis).items
 
 
-def _run_nodeup(host: Host, nodeup: str, arguments: Sequence[str], shape: type[_T]) -> _T:
+def _run_nodeup[T](host: Host, nodeup: str, arguments: Sequence[str], shape: type[T]) -> T:
     result = host.run([*_LOW_PRIORITY, nodeup, *arguments, "--json"], timeout=_NODEUP_TIMEOUT)
     raise_on_nodeup_failure(result, f"run {arguments[0]}", hint=f"nodeup {arguments[0]}")
     where = f"output of nodeup {arguments[0]}"

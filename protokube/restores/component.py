@@ -23,7 +23,6 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from datetime import timedelta
 from ipaddress import ip_address, ip_network
-from typing import Generic, TypeVar
 
 from agents.clock import Clock
 from agents.codec.versioned_json import dump_versioned_json, load_versioned_json
@@ -62,7 +61,6 @@ _SETTLING_TIME = timedelta(minutes=1)
 _PAGE_SIZE = 100
 #: The file grows with the cluster, so a burst of changes is saved together, at the latest with the next bookmark.
 _SAVE_INTERVAL = timedelta(seconds=5)
-_T = TypeVar("_T")
 
 
 class RestoresComponent:
@@ -280,16 +278,16 @@ def _parse_node(document: Document) -> KnownNode:
     return KnownNode(registration=parse_registration(document), labels=document["metadata"].get("labels") or {})
 
 
-class StateFile(Generic[_T]):
+class StateFile[T]:
     """A file that holds one dataclass. Errors are only logged, because the state in memory is usually enough."""
 
-    def __init__(self, host: Host, name: str, *, kind: str, shape: type[_T]) -> None:
+    def __init__(self, host: Host, name: str, *, kind: str, shape: type[T]) -> None:
         self._host = host
         self._path = f"/var/lib/node-agents/protokube/{name}"
         self._kind = kind
         self._shape = shape
 
-    def load(self) -> _T:
+    def load(self) -> T:
         """Return the saved state, or the defaults if there is none."""
         try:
             return load_versioned_json(self._kind, self._shape, self._host.read(self._path), where=self._path)
@@ -298,7 +296,7 @@ class StateFile(Generic[_T]):
                 log.warning("ignoring %s: %s", self._path, error)
             return self._shape()
 
-    def save(self, state: _T) -> None:
+    def save(self, state: T) -> None:
         """Replace the saved state."""
         try:
             self._host.write(self._path, dump_versioned_json(self._kind, state), mode=0o600)

@@ -129,7 +129,7 @@ def parse_record(secret: Document) -> RecordSummary:
         return RecordSummary(is_active=True)
     try:
         return RecordSummary(is_stopped=json.loads(base64.b64decode(secret["data"]["rollout"]))["phase"] == "Stopped")
-    except (KeyError, TypeError, ValueError):
+    except KeyError, TypeError, ValueError:
         return RecordSummary()
 
 

@@ -305,7 +305,7 @@ def _is_directory(host: Host, path: str) -> bool:
     """Return whether `path` is a directory or a symlink to a directory."""
     try:
         host.list(path)
-    except (NotFoundError, ConflictError):
+    except NotFoundError, ConflictError:
         return False
     return True
 

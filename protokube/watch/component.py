@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator, Mapping
 from datetime import timedelta
 from functools import partial
 from threading import Event
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from agents.clock import Clock
 from agents.errors import AgentError, ConflictError
@@ -25,7 +25,6 @@ from protokube.watch.node import KUBELET_KUBECONFIG, NODES_PATH, LocalNode, pars
 log = logging.getLogger(__name__)
 _REQUEST_TIMEOUT = timedelta(seconds=5)
 
-_T = TypeVar("_T")
 
 #: A shorter outage is not logged, because every restart of an API server causes one.
 _QUIET_OUTAGE = timedelta(minutes=1)
@@ -161,20 +160,20 @@ class ReconnectingWatcher(ABC):
         self._is_outage_logged = is_long
 
 
-class ObjectWatcher(ReconnectingWatcher, Generic[_T]):
+class ObjectWatcher[T](ReconnectingWatcher):
     """A watch on the object `name` in the collection at `path`. Only the result of `parse` is kept in memory."""
 
     def __init__(
-        self, host: Host, clock: Clock, *, kubeconfig: str, path: str, name: str, parse: Callable[[Document], _T]
+        self, host: Host, clock: Clock, *, kubeconfig: str, path: str, name: str, parse: Callable[[Document], T]
     ) -> None:
         super().__init__(host, clock, kubeconfig=kubeconfig, subject=f"{path}/{name}")
         self._path = path
         self._selector = f"metadata.name={name}"
         self._parse = parse
         #: The object's last known state, or None if the object does not exist or has not been received yet.
-        self.latest: _T | None = None
+        self.latest: T | None = None
         #: `latest` together with the etcd revision at which it was current. The revision is 0 before the first list.
-        self.snapshot: tuple[_T | None, int] = (None, 0)
+        self.snapshot: tuple[T | None, int] = (None, 0)
 
     def _receive_events(self, api: KubeApi, watch: Watch, on_change: Callable[[], object]) -> None:
         def publish(document: Document) -> None:

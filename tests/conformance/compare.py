@@ -155,7 +155,7 @@ def _parse_contents(path: str, text: str) -> object:
                 return json.loads(text)
             case "lines":
                 return text.splitlines()
-    except (ValueError, yaml.YAMLError):
+    except ValueError, yaml.YAMLError:
         return text
     return text
 

@@ -200,9 +200,7 @@ def _unpack_corpus() -> Path | None:
     if not target.exists():
         partial = target.with_name(f"{target.name}.{os.getpid()}")
         with tarfile.open(ARCHIVE) as archive:
-            if hasattr(tarfile, "data_filter"):
-                archive.extraction_filter = tarfile.data_filter  # Python 3.11.2 has no extraction filters
-            archive.extractall(partial)  # noqa: S202 - the corpus is trusted
+            archive.extractall(partial, filter="data")
         try:
             partial.rename(target)
         except OSError:  # another process unpacked the corpus first

@@ -101,7 +101,7 @@ def _list_requested_items(body: bytes) -> list[str]:
     try:
         request = json.loads(body)
         return sorted(request.get("certs") or ()) + (["configuration"] if request.get("includeNodeConfig") else [])
-    except (ValueError, AttributeError):
+    except ValueError, AttributeError:
         return ["?"]
 
 

@@ -102,7 +102,7 @@ class SimulatedAgents:
             return
         try:
             task, config = read_task(self.api, node_uid=node.uid)
-        except (NotFoundError, AccessError):
+        except NotFoundError, AccessError:
             return
         if task.id != node.task:
             return

@@ -11,13 +11,10 @@ import threading
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from fnmatch import fnmatchcase
-from typing import TypeVar
 
 from agents.errors import AgentError, TransientError
 from agents.stores.keys import join_key
 from agents.stores.protocol import Store, StoreEntry, VersionedBlob
-
-T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -127,10 +124,10 @@ class FaultyStore:
     def _match_fault(self, method: str, key: str) -> Fault | None:
         return self.plan.match_fault(method, join_key(self._prefix, key))
 
-    def _call(self, method: str, key: str, call: Callable[[], T]) -> T:
+    def _call[T](self, method: str, key: str, call: Callable[[], T]) -> T:
         return self._call_with_fault(self._match_fault(method, key), method, key, call)
 
-    def _call_with_fault(self, fault: Fault | None, method: str, key: str, call: Callable[[], T]) -> T:
+    def _call_with_fault[T](self, fault: Fault | None, method: str, key: str, call: Callable[[], T]) -> T:
         if fault is None:
             return call()
         if fault.after_effect:

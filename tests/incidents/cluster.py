@@ -10,7 +10,6 @@ import ssl
 from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TypeVar
 
 from protokube.peers import DiscoveredPeer, dump_peers
 from tests.incidents.machine import CLIENT_PORT, CLUSTER, Machine, ip
@@ -20,7 +19,6 @@ from tests.support.managers import NAMES, write_etcd_credentials
 from tests.support.members import write_cas
 from tests.support.waiting import wait_until
 
-T = TypeVar("T")
 CORRUPT_DELTA = b"corrupt"
 ROOT_PASSWORD = "secret"
 _MACHINE_NUMBERS = itertools.count(11)
@@ -159,7 +157,7 @@ def list_deltas(store: Path) -> list[Path]:
     return sorted(store.glob("deltas/*/[0-9]*.delta"))
 
 
-def wait_for(subject: str, attempt: Callable[[], T | None], *, interval_seconds: float = 0.5) -> T:
+def wait_for[T](subject: str, attempt: Callable[[], T | None], *, interval_seconds: float = 0.5) -> T:
     return wait_until(attempt, subject, within=90, every=interval_seconds)
 
 

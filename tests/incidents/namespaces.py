@@ -15,8 +15,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-#: The CLONE_NEW* flags of <linux/sched.h>. `os.unshare` and `os.setns` need Python 3.12.
-_FLAGS = {"mnt": 0x20000, "pid": 0x20000000, "net": 0x40000000}
+_FLAGS = {"mnt": os.CLONE_NEWNS, "pid": os.CLONE_NEWPID, "net": os.CLONE_NEWNET}
 _PR_SET_PDEATHSIG = 1
 _LIBC = ctypes.CDLL(None, use_errno=True)
 
@@ -54,13 +53,13 @@ def fork_init(function: Callable[[], int | None]) -> int:
 
 
 def unshare(kind: str) -> None:
-    _check(_LIBC.unshare(_FLAGS[kind]))
+    os.unshare(_FLAGS[kind])
 
 
 def enter(path: str) -> None:
     """Enter the namespace at a path. A PID namespace applies only to later children."""
     with Path(path).open("rb") as namespace:
-        _check(_LIBC.setns(namespace.fileno(), 0))
+        os.setns(namespace)
 
 
 @contextmanager
@@ -70,7 +69,7 @@ def restoring(kind: str) -> Iterator[None]:
         try:
             yield
         finally:
-            _check(_LIBC.setns(namespace.fileno(), 0))
+            os.setns(namespace)
 
 
 def redirect_output(path: Path) -> None:

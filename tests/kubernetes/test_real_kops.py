@@ -71,7 +71,7 @@ def test_real_kops_enrolls_bare_metal_machines_and_rollouts_update_them(executab
             roll_out_addon_and_etcd_setting(site, machines)
             roll_out_kops_controller_before_workers(site, machines)
             check.assert_works()
-        except (AssertionError, HarnessError):
+        except AssertionError, HarnessError:
             print(*(collect_diagnostics(machine) for machine in machines), sep="\n")
             raise
 

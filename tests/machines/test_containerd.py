@@ -15,20 +15,21 @@ import pytest
 
 from nodeup.assets.image import save_image
 from tests.fakes.registry import digest
-from tests.machines.containerd_packages import ROOT, download_containerd_packages
+from tests.machines.containerd_packages import download_containerd_packages
 from tests.machines.harness.bed import Bed
 from tests.machines.harness.machine import Machine
-from tests.machines.harness.shell import eventually, host
+from tests.machines.harness.shell import eventually
 from tests.support.http import FakeResponse, Request, http_server
 
 pytestmark = [pytest.mark.machine, pytest.mark.slow]
 
 IMAGE = "registry.example.com/library/hello:1.0"
+BUNDLED_PYTHON = "cd /opt/kops/agents/*; lib/ld-linux.so --argv0 $PWD/bin/python3 --library-path lib bin/python3 -S"
 
 #: A script that applies one step with nodeup's engine and prints the outcome.
 CONVERGE = """\
 import json, sys
-sys.path.insert(0, "/opt/code")
+sys.path.insert(0, sys.prefix + "/site")
 from agents.clock import SystemClock
 from agents.host.distribution import parse_os_release
 from agents.host.local import LocalHost
@@ -92,14 +93,13 @@ def fetch_image_archive(directory: Path) -> Path:
 
 
 @pytest.fixture
-def machine(tmp_path: Path) -> Iterator[Machine]:
+def machine(executable: Path, tmp_path: Path) -> Iterator[Machine]:
     if platform.machine() != "x86_64":
         pytest.skip("the test image is built for amd64")
     packages = download_containerd_packages()
     with Bed("containerd") as bed:
         machine = bed.machine("images")
-        for name in host("git", "-C", ROOT, "ls-files", "agents", "nodeup").stdout.splitlines():
-            machine.put(f"/opt/code/{name}", (ROOT / name).read_bytes())
+        machine.put("/opt/kops/bin/nodeup", (executable / "nodeup").read_bytes(), mode=0o755)
         machine.put("/root/hello.tar", fetch_image_archive(tmp_path).read_bytes())
         machine.put("/root/converge.py", CONVERGE)
         for package_file in packages:
@@ -107,6 +107,7 @@ def machine(tmp_path: Path) -> Iterator[Machine]:
         machine.boot(user_data="#!/bin/sh\ntrue\n")
         machine.wait_for_boot()
         machine.run("dpkg --install /root/debs/*.deb && systemctl start containerd", timeout=120)
+        machine.run("/opt/kops/bin/nodeup --version")
         eventually(
             lambda: machine.run("ctr version", check=False).returncode == 0, within=30, what="containerd", every=0.2
         )
@@ -115,7 +116,7 @@ def machine(tmp_path: Path) -> Iterator[Machine]:
 
 def apply_image_step(machine: Machine, sha256: str) -> dict[str, object]:
     outcome: dict[str, object] = json.loads(
-        machine.run(f"python3 /root/converge.py sha256:{sha256} {IMAGE}", timeout=90).stdout
+        machine.run(f"{BUNDLED_PYTHON} /root/converge.py sha256:{sha256} {IMAGE}", timeout=90).stdout
     )
     return outcome
 

@@ -15,7 +15,7 @@ pytestmark = pytest.mark.machine
 CLASSES = """
 import copy, inspect, pickle
 from dataclasses import InitVar, dataclass, field, replace
-from typing import Generic, Protocol, TypeVar
+from typing import Protocol
 
 @dataclass(frozen=True, slots=True, kw_only=True, order=True)
 class Value:
@@ -39,7 +39,7 @@ class Named(Protocol):
     name: str
 
 @dataclass(frozen=True)
-class Told(Named, Generic[TypeVar("T")]):
+class Told[T](Named):
     "With a docstring nobody asks for its signature."
     name: str
 
@@ -68,13 +68,15 @@ for act in (
     lambda: (one == Value(name="a", secret="other"), one != Value(name="b"), one < Value(name="b"),
              one == 1, Empty() == Empty()),
     lambda: (len({one, Value(name="a"), Told("a"), Empty()}), copy.deepcopy(one), pickle.loads(pickle.dumps(one))),
-    lambda: (inspect.signature(Value), inspect.signature(Told), Base.__doc__, Told.__eq__.__qualname__),
+    lambda: [(each.name, each.kind, each.default) for each in inspect.signature(Value).parameters.values()],
+    lambda: (list(inspect.signature(Told).parameters), Told.__eq__.__qualname__),
     lambda: (Custom("a"), hash(Custom("a")) == hash(Custom("a")), copy.replace(one, name="c")),
     lambda: dataclass(order=True)(type("Ordered", (), {"__lt__": None})),
     lambda: hash(loop),
     lambda: Value(),
     lambda: Value("a"),
     lambda: setattr(one, "name", "b"),
+    lambda: setattr(one, "no_field", "b"),
     lambda: delattr(Told("t"), "name"),
 ):
     print(tried(act))

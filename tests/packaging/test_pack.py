@@ -6,6 +6,7 @@ import ast
 import io
 import subprocess
 import sys
+from compression import zstd
 from pathlib import Path
 from typing import Any
 
@@ -62,13 +63,13 @@ def test_archive_contains_bytecode_without_source(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("size", [0, 1, 1 << 17, (1 << 18) + 1])
 def test_zstd_frames_are_decompressed_in_order_unless_truncated(size: int) -> None:
-    frames = zstd_frames.compress(bytes(size)) + zstd_frames.compress(b"end")
+    frames = zstd.compress(bytes(size)) + zstd.compress(b"end")
     out = io.BytesIO()
 
     zstd_frames.decompress(frames, out)
 
     assert out.getvalue() == bytes(size) + b"end"
-    with pytest.raises(ValueError, match="truncated"):
+    with pytest.raises(zstd.ZstdError, match="truncated"):
         zstd_frames.decompress(frames[:-1], out)
 
 

@@ -17,7 +17,6 @@ import pytest
 from bundle import open_payload
 from kops_files import OPTIONAL_IMAGES, REQUIRED_IMAGES
 from parts import ARCHITECTURES, LOCK, parse_lock
-from runtime import extract_trusted
 
 from agents.host.elf import HEAD_BYTES, parse_elf_architecture
 from tests.packaging.file_server import QuietFileHandler
@@ -112,12 +111,12 @@ def test_sbom_lists_every_pinned_dependency_and_the_executable(release: Path) ->
 
 def test_license_file_covers_bundled_components(release: Path) -> None:
     text = (release / "linux/amd64/nodeup.licences.txt").read_text()
-    for component in ("python3.13-minimal", "libc6", "common-licenses/LGPL-2.1", "grpcio", "obstore", "etcd3"):
+    for component in ("python3.15-minimal", "libc6", "common-licenses/LGPL-2.1", "grpcio", "obstore", "etcd3"):
         assert component in text
 
 
 def unpack_executable(nodeup: Path, directory: Path) -> Path:
     """Unpack the archive in a single-file executable, as its first start would, and return the directory."""
     with open_payload(nodeup) as archive:
-        extract_trusted(archive, directory / "home")
+        archive.extractall(directory / "home", filter="data")
     return directory / "home"

@@ -12,9 +12,11 @@ import os
 import shlex
 import shutil
 import subprocess
+import sys
 import tarfile
 import tempfile
 from collections.abc import Iterator
+from compression import zstd
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
@@ -44,9 +46,9 @@ COREUTILS = (
 NOBODY = 65534
 #: The stub calls the loader by its own name to decompress, and through a link to start the program.
 LOADER = b"""#!/bin/sh
-case $0 in */ld-linux.so) shift 5 && exec /usr/bin/python3 -I -S "${0%/lib/*}/zstd_frames.py" "$7" "$8" ;; esac
+case $0 in */ld-linux.so) shift 5 && exec PYTHON -I -S "${0%/lib/*}/zstd_frames.py" "$7" "$8" ;; esac
 echo "${0%/libexec/*}"; umask
-"""
+""".replace(b"PYTHON", os.fsencode(os.path.realpath(sys.executable)))
 MODULE = "site/package/a module.pyc"
 needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="needs root to mount or to act as a second user")
 
@@ -102,7 +104,7 @@ def build_payload() -> bytes:
                     member.mode = 0o755
                 archive.addfile(member, io.BytesIO(content))
         parts.append(buffer.getvalue())
-    return lzma.compress(parts[0]) + lzma.compress(parts[1]) + zstd_frames.compress(parts[2])
+    return lzma.compress(parts[0]) + lzma.compress(parts[1]) + zstd.compress(parts[2])
 
 
 @pytest.fixture(

@@ -11,7 +11,7 @@ from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 from datetime import timedelta
 from random import Random
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from agents.errors import AgentError, DeadlineError, TransientError
 from etcdmanager.config.spec import ClusterSpec
@@ -44,7 +44,6 @@ from tests.simulator.membership import MemberEntry
 from tests.simulator.simulated_store import CachingBackupStore, CachingControlStore, SimulatedBucket, SimulatedStore
 from tests.simulator.virtual_time import START, VirtualLoop
 
-_T = TypeVar("_T")
 #: Seconds within which gRPC's keepalive detects a dead connection (see peering.client).
 _KEEPALIVE_TIMEOUT = 15.0
 #: Seconds between client writes, and between checks for a new leader.
@@ -266,21 +265,21 @@ class SimulatedCluster:
             and self.can_reach(me, peer)
         )
 
-    async def send_quick_request(
-        self, me: str, peer: str, answer: Callable[[SimulatedMachine], _T], deadline: timedelta
-    ) -> _T:
+    async def send_quick_request[T](
+        self, me: str, peer: str, answer: Callable[[SimulatedMachine], T], deadline: timedelta
+    ) -> T:
         """Deliver a request from `me` to `peer` whose handler returns immediately."""
         if self.has_instant_link(me, peer):
             return answer(self.machines[peer])
 
-        async def act(one: SimulatedMachine) -> _T:
+        async def act(one: SimulatedMachine) -> T:
             return answer(one)
 
         return await self.send_request(me, peer, act, deadline)
 
-    async def send_request(
-        self, me: str, peer: str, act: Callable[[SimulatedMachine], Awaitable[_T]], deadline: timedelta
-    ) -> _T:
+    async def send_request[T](
+        self, me: str, peer: str, act: Callable[[SimulatedMachine], Awaitable[T]], deadline: timedelta
+    ) -> T:
         """Deliver a request from `me` to `peer`. On a noisy link, it may be lost, duplicated or delayed."""
         caller = self.machines[me]
         if caller.stands_still_until > self.loop.time():
@@ -295,7 +294,7 @@ class SimulatedCluster:
         work.add_done_callback(one.tasks.discard)
         try:
             async with asyncio.timeout(deadline.total_seconds()):
-                done = cast("_T", await asyncio.shield(work))
+                done = cast("T", await asyncio.shield(work))
         except TimeoutError as error:
             self._abandon_request(work)
             raise DeadlineError(f"request to {peer} timed out", code="deadline") from error

@@ -16,7 +16,7 @@ from dataclasses import dataclass, field, replace
 from datetime import timedelta
 from functools import cache
 from pathlib import Path
-from typing import TYPE_CHECKING, TypeVar, cast
+from typing import TYPE_CHECKING, cast
 
 from agents.errors import (
     BusyError,
@@ -65,7 +65,6 @@ if TYPE_CHECKING:
     from etcdmanager.etcd.client import EtcdClient
     from tests.simulator.cluster import SimulatedCluster
 
-_T = TypeVar("_T")
 NAME = "etcd"
 #: Seconds that an etcd needs to start.
 STARTS_IN = 1.0
@@ -825,14 +824,14 @@ class SimulatedPeerClient:
         self._me = me
         self.id = peer
 
-    async def _send_quick_request(self, answer: Callable[[SimulatedMachine], _T], deadline: timedelta) -> _T:
+    async def _send_quick_request[T](self, answer: Callable[[SimulatedMachine], T], deadline: timedelta) -> T:
         if self._world.has_instant_link(self._me, self.id):
             return answer(self._responding_manager(self._world.machines[self.id]))
         return await self._world.send_quick_request(
             self._me, self.id, lambda one: answer(self._responding_manager(one)), deadline
         )
 
-    async def _send_request(self, act: Callable[[SimulatedMachine], Awaitable[_T]], deadline: timedelta) -> _T:
+    async def _send_request[T](self, act: Callable[[SimulatedMachine], Awaitable[T]], deadline: timedelta) -> T:
         return await self._world.send_request(
             self._me, self.id, lambda one: act(self._responding_manager(one)), deadline
         )
@@ -937,17 +936,17 @@ class SimulatedEtcdClient:
         guarded._guards = {key: value}
         return guarded
 
-    async def _send_request(self, act: Callable[[SimulatedMachine, EtcdGeneration], _T], deadline: timedelta) -> _T:
-        def ask(one: SimulatedMachine) -> _T:
+    async def _send_request[T](self, act: Callable[[SimulatedMachine, EtcdGeneration], T], deadline: timedelta) -> T:
+        def ask(one: SimulatedMachine) -> T:
             if one.etcd is None:
                 raise TransientError(f"etcd of {self._peer} does not answer", code="etcd-unreachable")
             return act(one, one.etcd)
 
         return await self._world.send_quick_request(self._me, self._peer, ask, deadline)
 
-    async def _send_quorum_request(
-        self, act: Callable[[EtcdGeneration, frozenset[str]], _T], deadline: timedelta
-    ) -> _T:
+    async def _send_quorum_request[T](
+        self, act: Callable[[EtcdGeneration, frozenset[str]], T], deadline: timedelta
+    ) -> T:
         """Run a request that needs a quorum, and a member that applies the raft log."""
         member = self._world.machines[self._peer]
         if member.disk_fault and member.etcd is not None:
@@ -956,7 +955,7 @@ class SimulatedEtcdClient:
             if takes > deadline.total_seconds():
                 raise DeadlineError(f"etcd of {self._peer} timed out", code="etcd-deadline")
 
-        def ask(one: SimulatedMachine, etcd: EtcdGeneration) -> _T:
+        def ask(one: SimulatedMachine, etcd: EtcdGeneration) -> T:
             leader, group = self._world.get_raft_group(etcd)
             if leader is None or one.id not in group:
                 raise TransientError("etcdserver: no leader", code="etcd-no-leader")

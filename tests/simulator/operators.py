@@ -58,7 +58,7 @@ def run_operator_command(world: SimulatedCluster, what: str, whom: str, *, cut_a
     command = _OperatorCommand(world, SimulatedStore(world.bucket, trouble, is_well=lambda: False))
     try:
         command.run(what, whom)
-    except (AccessError, TransientError):
+    except AccessError, TransientError:
         return
 
 

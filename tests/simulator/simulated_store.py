@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
-from typing import TypeVar, cast
+from typing import cast
 
 from agents.errors import AccessError, ConflictError, NotFoundError, TransientError
 from agents.stores.protocol import StoreEntry, VersionedBlob
@@ -16,7 +16,6 @@ from etcdmanager.stored.backups.storage.store import BackupStore, ListedBackup
 from etcdmanager.stored.control.cluster_creation import ClusterFormation
 from etcdmanager.stored.control.store import ControlStore, ControlStoreView, VersionedDocument
 
-_T = TypeVar("_T")
 #: Maximum age of the data that a lagging replica of the store returns.
 MAX_STALENESS = timedelta(seconds=10)
 
@@ -161,14 +160,14 @@ class SimulatedStore:
     def child(self, prefix: str) -> SimulatedStore:
         return SimulatedStore(self._bucket, self._trouble, f"{self._prefix}{prefix}/", is_well=self._is_well)
 
-    def read_cached(self, what: str, read: Callable[[], _T], *, is_control: bool) -> _T:
+    def read_cached[T](self, what: str, read: Callable[[], T], *, is_control: bool) -> T:
         """Return the result of `read`, cached until the next write. The cache is bypassed during store faults."""
         if not self._is_well():
             return read()
         known = self._bucket.known[is_control]
         if what not in known:
             known[what] = read()
-        return cast("_T", known[what])
+        return cast("T", known[what])
 
     def _get_blob(self, key: str) -> tuple[bytes, str, datetime]:
         found = self._get_visible_blobs().get(self._prefix + key)

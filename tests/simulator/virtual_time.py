@@ -14,10 +14,9 @@ from collections.abc import Callable, Coroutine
 from contextvars import Context
 from datetime import UTC, datetime, timedelta
 from functools import partial
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 START = datetime(2026, 1, 1, tzinfo=UTC)
-_T = TypeVar("_T")
 
 
 class _CancellableCall:
@@ -95,7 +94,7 @@ class VirtualLoop:
         """Set the loop's time. Call this only before the loop runs."""
         self._now = to
 
-    def run(self, main: Coroutine[Any, Any, _T]) -> _T:
+    def run[T](self, main: Coroutine[Any, Any, T]) -> T:
         """Run the loop until `main` is done. Other tasks stay suspended afterwards."""
         asyncio._set_running_loop(self._itself)
         try:
@@ -105,7 +104,7 @@ class VirtualLoop:
             while self._ready:
                 self.call_soon((drained := self.create_future()).set_result, None)
                 self._run_until_done(drained)
-            return cast("_T", task.result())
+            return cast("T", task.result())
         finally:
             asyncio._set_running_loop(None)
 
@@ -183,14 +182,14 @@ class VirtualLoop:
     def create_task(self, coro: Any, *, name: str | None = None, context: Context | None = None) -> asyncio.Task[Any]:
         return asyncio.Task(coro, loop=self._itself, name=name or "", context=context)
 
-    def run_in_executor(self, executor: Any, func: Callable[..., _T], *args: Any) -> asyncio.Future[_T]:
+    def run_in_executor[T](self, executor: Any, func: Callable[..., T], *args: Any) -> asyncio.Future[T]:
         """Run an executor job inline, or with a delay if `threads_take` is set.
 
         A delayed job may finish after its caller has gone.
         """
         future = self.create_future()
 
-        def deliver(done: _T | Exception) -> None:
+        def deliver(done: T | Exception) -> None:
             if future.done():
                 return
             if isinstance(done, Exception):
@@ -222,7 +221,7 @@ class VirtualLoop:
         self.problems.append(f"{context.get('message')}: {context.get('exception')!r}")
 
 
-def _capture_outcome(func: Callable[..., _T], args: tuple[Any, ...]) -> _T | Exception:
+def _capture_outcome[T](func: Callable[..., T], args: tuple[Any, ...]) -> T | Exception:
     try:
         return func(*args)
     except Exception as error:  # noqa: BLE001 - passed to the awaiting task

@@ -10,7 +10,6 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from tests.suites import pythons
 from tests.suites.table import SUITES
 from tests.support.released import RELEASES
 
@@ -56,8 +55,6 @@ def list_release_steps() -> Iterator[Step]:
     A fix to the shipped code repeats every step, so those that CI does not run for each push come first.
     """
     yield Step(name="lint type docs", command=(*_MAKE, "lint", "type", "docs"), reads_comments=True)
-    for version in pythons.VERSIONS:
-        yield Step(name=f"test-unit with Python {version}", command=(sys.executable, "-m", pythons.__name__, version))
     for suite, files in RELEASE_FILES.items():
         yield from _list_suite_steps(suite, files)
     for version in NEWER_ETCD_VERSIONS:

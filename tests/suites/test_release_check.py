@@ -10,7 +10,6 @@ from pathlib import Path
 import pytest
 from parts import PYTHON_MINOR
 
-from tests.suites import pythons
 from tests.suites.inputs import SourceTree
 from tests.suites.release_check import ReleaseCheck, parse_shard
 from tests.suites.steps import RELEASE_FILES, ROOT, SEED, SHARDS, Step, select_shard_in_turn
@@ -158,11 +157,11 @@ def test_files_of_the_release_check_have_tests_in_their_suite() -> None:
             assert all(f"mark.{marker}" in (ROOT / file).read_text() for marker in suite.markers)
 
 
-def test_unit_tests_run_with_the_oldest_and_the_shipped_python() -> None:
+def test_unit_tests_run_with_the_shipped_python() -> None:
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
 
-    assert project["requires-python"] == f">={pythons.VERSIONS[0]}"
-    assert PYTHON_MINOR in pythons.VERSIONS
+    assert project["requires-python"] == f">={PYTHON_MINOR}"
+    assert (ROOT / ".python-version").read_text().strip() == PYTHON_MINOR
 
 
 @pytest.mark.extended

@@ -54,7 +54,7 @@ class ForkedProcess(subprocess.Popen[bytes]):
             self._responses.settimeout(timeout)
             try:
                 self.returncode = int(self._responses.recv(20))
-            except (BlockingIOError, TimeoutError):
+            except BlockingIOError, TimeoutError:
                 raise subprocess.TimeoutExpired(self.args, timeout) from None
             self._responses.close()
         return self.returncode

@@ -58,7 +58,7 @@ class ManagerProcess:
         """Return the PID of the manager's etcd from etcd.run.json, or None if that file is missing or invalid."""
         try:
             found = as_mapping(json.loads((self.data_dir / "etcd.run.json").read_text()), where="etcd.run.json")
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return None
         return as_int(found.get("pid"), where="pid")
 
@@ -69,7 +69,7 @@ class ManagerProcess:
         """Return the status that the manager last wrote, or an empty dict if it has written none."""
         try:
             return as_mapping(json.loads((self.directory / f"{self.name}.status.json").read_text()), where="status")
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return {}
 
 

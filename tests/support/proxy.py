@@ -14,9 +14,6 @@ import threading
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from enum import Enum
-from typing import TypeVar
-
-T = TypeVar("T")
 
 _CHUNK_BYTES = 65536
 _NO_LINGER = struct.pack("ii", 1, 0)
@@ -116,7 +113,7 @@ class TcpProxy:
         for connection in tuple(self._connections):
             connection.end(direction)
 
-    def _run_in_loop(self, what: Callable[[], T]) -> T:
+    def _run_in_loop[T](self, what: Callable[[], T]) -> T:
         """Run a function in the proxy's thread and return its result."""
 
         async def done() -> T:
@@ -140,7 +137,7 @@ class TcpProxy:
             async with asyncio.TaskGroup() as pumps:
                 pumps.create_task(_pump(reader, there_writer, self._ways[Direction.THERE]))
                 pumps.create_task(_pump(there_reader, writer, self._ways[Direction.BACK]))
-        except* (OSError, RuntimeError):
+        except* OSError, RuntimeError:
             pass  # One side disconnected or the target is not listening, so the connection ends.
         finally:
             self._connections.discard(connection)

@@ -15,7 +15,7 @@ from collections.abc import Coroutine, Iterator, Sequence
 from contextlib import contextmanager
 from datetime import timedelta
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from agents.clock import SystemClock
 from agents.host.local import LocalHost
@@ -35,7 +35,6 @@ from tests.support.kube_api_server import running_api_server_on
 from tests.support.waiting import wait_until
 
 CLUSTER_NAME = "recorded.example.com"
-_T = TypeVar("_T")
 
 
 class RecordedCluster:
@@ -61,7 +60,7 @@ class RecordedCluster:
             flush_after=timedelta(seconds=0.3),
         )
 
-    def call(self, coroutine: Coroutine[Any, Any, _T]) -> _T:
+    def call[T](self, coroutine: Coroutine[Any, Any, T]) -> T:
         """Run a coroutine in the collector's event loop, for example `call(client.put(key, value))`."""
         return asyncio.run_coroutine_threadsafe(coroutine, self._loop).result(timeout=120)
 

@@ -8,7 +8,6 @@ disk tools are stubs, so it cannot mount or format anything.
 
 from __future__ import annotations
 
-import ctypes
 import os
 import re
 import shutil
@@ -49,7 +48,6 @@ _CREDENTIALS = ("DIGITALOCEAN_ACCESS_TOKEN", "HCLOUD_TOKEN", "LINODE_TOKEN", "SC
 _STUBS = {"blkid": "exit 2", "mkfs.ext4": "", "mount": 'echo "$@" >> /mounts', "umount": "", "udevadm": ""}
 _DNS_SUFFIX = ".internal.test"
 _NOBODY = 65534
-_CLONE_NEWNET = 0x40000000
 _TIMEOUT = timedelta(minutes=1)
 #: Makes the host's programs available read-only for the stubs, and then starts the program below the directory $0.
 _ENTER = f'mount --bind -o ro /usr "$0/usr" && exec chroot --userspec={_NOBODY}:{_NOBODY} "$0" /usr/bin/env -i "$@"'
@@ -172,17 +170,13 @@ def own_network() -> Iterator[None]:
 
     Threads and processes that are started in the block inherit the namespace.
     """
-    # os.unshare and os.setns need Python 3.12.
-    libc = ctypes.CDLL(None, use_errno=True)
     with Path("/proc/thread-self/ns/net").open("rb") as original:
-        if libc.unshare(_CLONE_NEWNET):
-            raise OSError(ctypes.get_errno(), "cannot create a network namespace")
+        os.unshare(os.CLONE_NEWNET)
         try:
             subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
             yield
         finally:
-            if libc.setns(original.fileno(), _CLONE_NEWNET):
-                raise OSError(ctypes.get_errno(), "cannot return to the original network namespace")
+            os.setns(original, os.CLONE_NEWNET)
 
 
 def _create_root(machine: UpstreamMachine, program: str, api_host: str) -> None:

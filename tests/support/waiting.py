@@ -11,9 +11,6 @@ import inspect
 import os
 import time
 from collections.abc import Callable, Iterator
-from typing import TypeVar
-
-T = TypeVar("T")
 
 
 def scale(seconds: float) -> float:
@@ -21,7 +18,7 @@ def scale(seconds: float) -> float:
     return seconds * float(os.environ.get("TEST_TIMEOUT_SCALE") or 1)
 
 
-def poll(condition: Callable[[], T | None], *, within: float = 60, every: float = 0.05) -> T | None:
+def poll[T](condition: Callable[[], T | None], *, within: float = 60, every: float = 0.05) -> T | None:
     """Return the condition's first truthy result, or None after the timeout."""
     for delay in _list_delays(within, every):
         time.sleep(delay)
@@ -30,7 +27,7 @@ def poll(condition: Callable[[], T | None], *, within: float = 60, every: float 
     return None
 
 
-def wait_until(
+def wait_until[T](
     condition: Callable[[], T | None], what: str = "the condition", *, within: float = 60, every: float = 0.05
 ) -> T:
     """Return the condition's first truthy result. Fail the test after the timeout."""

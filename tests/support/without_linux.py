@@ -17,7 +17,7 @@ import tempfile
 
 _LINUX_NAMES = {
     "os": "memfd_create MFD_.* O_PATH O_TMPFILE O_DIRECT O_NOATIME fdatasync copy_file_range posix_fa.* POSIX_FADV_.* "
-    "sched_[gs]et(affinity|scheduler|param) .*pidfd.* P_PIDFD .*xattr eventfd.* pipe2 splice waitid "
+    "sched_[gs]et(affinity|scheduler|param) .*pidfd.* P_PIDFD .*xattr eventfd.* pipe2 splice "
     "unshare setns CLONE_.* getrandom [gs]etres[ug]id",
     "socket": "TCP_KEEPIDLE TCP_USER_TIMEOUT TCP_QUICKACK TCP_CORK SOCK_CLOEXEC SOCK_NONBLOCK SO_PEERCRED SO_MARK "
     "AF_NETLINK AF_PACKET",

@@ -190,7 +190,7 @@ def _read_config(environment: Mapping[str, str], home: str) -> AwsConfig:
 def _read_text(path: str) -> str:
     try:
         return read_user_file(Path(path).expanduser()).decode("utf-8-sig", errors="replace") if path else ""
-    except (OSError, RuntimeError):
+    except OSError, RuntimeError:
         return ""
 
 

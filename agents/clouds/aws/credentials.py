@@ -143,7 +143,7 @@ def _read_login_cache(login: ConsoleLogin, config: AwsConfig) -> AwsKeys | None:
     path = Path(directory, f"{hashlib.sha256(login.session.encode()).hexdigest()}.json")
     try:
         keys = _parse_keys(_lowercase_keys(parse_json(read_user_file(path))["accessToken"]), expiry_field="expiresat")
-    except (OSError, ValueError, KeyError, TypeError, AttributeError):
+    except OSError, ValueError, KeyError, TypeError, AttributeError:
         return None
     return keys if keys.expires is not None and keys.expires - datetime.now(UTC) > _LOGIN_RENEWAL else None
 

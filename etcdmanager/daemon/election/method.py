@@ -138,7 +138,7 @@ class Election:
                 if self._is_lock_usable():
                     self._step_lock()
                     return
-            except (_MarkerFoundError, ImmutableObjectError):
+            except _MarkerFoundError, ImmutableObjectError:
                 # A retention policy can be added long after the store has passed its check.
                 pass
             self._switch_to_majority()

@@ -9,14 +9,12 @@ from __future__ import annotations
 from collections.abc import Callable
 from concurrent.futures import FIRST_COMPLETED, Future, wait
 from datetime import timedelta
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from agents.errors import ConflictError, NotFoundError
 from agents.stores.concurrent import start_in_thread
 from agents.stores.protocol import SHORT_REQUEST_TIMEOUT
 from etcdmanager.daemon.election.lock_record import LOCK_REQUEST_TIMEOUT, LONG_TTL, TTL, LockRecord
-
-_T = TypeVar("_T")
 
 #: Time for which a slow response counts. An overloaded store also responds quickly now and then.
 _MEMORY_SECONDS = 30.0
@@ -31,23 +29,23 @@ _MAX_LIFETIME_SECONDS = 75.0
 class Sender(Protocol):
     """A way to run a store request that is safe to repeat."""
 
-    def __call__(self, request: Callable[[], _T], /, *, resend_after: timedelta) -> _T:
+    def __call__[T](self, request: Callable[[], T], /, *, resend_after: timedelta) -> T:
         """Return the result of the request, or raise its error."""
 
 
-def send_once(request: Callable[[], _T], /, *, resend_after: timedelta) -> _T:
+def send_once[T](request: Callable[[], T], /, *, resend_after: timedelta) -> T:
     """Run a request in the calling thread."""
     del resend_after
     return request()
 
 
-def send_hedged(request: Callable[[], _T], /, *, resend_after: timedelta) -> _T:
+def send_hedged[T](request: Callable[[], T], /, *, resend_after: timedelta) -> T:
     """Run a request, send it again whenever `resend_after` passes without a response, and return the first outcome.
 
     A connection that hangs needs an early retry, and a slow store needs a long wait. The two look the same at first, so
     the earlier attempts keep running. The timeout of the store's client ends them.
     """
-    attempts: list[Future[_T]] = []
+    attempts: list[Future[T]] = []
     while True:
         attempts.append(start_in_thread(request))
         wait(attempts, timeout=resend_after.total_seconds(), return_when=FIRST_COMPLETED)
@@ -102,13 +100,13 @@ class StorePace:
             return TTL
         return timedelta(seconds=min(_BASE_LIFETIME_SECONDS + _REQUESTS_PER_LIFETIME * slowest, _MAX_LIFETIME_SECONDS))
 
-    def run(self, request: Callable[[], _T]) -> _T:
+    def run[T](self, request: Callable[[], T]) -> T:
         """Run and measure a request that is safe to repeat. A failure does not count as a slow response."""
         started = self._elapsed()
         self._pending_since = started
         try:
             result = self._send(request, resend_after=self._compute_patience())
-        except (ConflictError, NotFoundError):
+        except ConflictError, NotFoundError:
             self._record_response(started)
             raise
         else:

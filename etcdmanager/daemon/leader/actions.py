@@ -14,7 +14,6 @@ from __future__ import annotations
 from collections.abc import Iterable
 from dataclasses import dataclass
 from datetime import timedelta
-from typing import TypeVar
 
 from etcdmanager.config.spec import ClusterSpec
 from etcdmanager.etcd.responses import RaisedAlarm
@@ -47,12 +46,9 @@ class Wait:
     hint: str = ""
 
 
-_NoticeOrWait = TypeVar("_NoticeOrWait", Notice, Wait)
-
-
-def summarize_findings(
-    kind: type[_NoticeOrWait], code: str, found: Iterable[str], *, say: str = "{}", between: str = "; ", hint: str = ""
-) -> _NoticeOrWait | None:
+def summarize_findings[NoticeOrWait: (Notice, Wait)](
+    kind: type[NoticeOrWait], code: str, found: Iterable[str], *, say: str = "{}", between: str = "; ", hint: str = ""
+) -> NoticeOrWait | None:
     """Build one `Notice` or `Wait` that lists all findings, or return None if there are none.
 
     The strings in `found` are joined with `between` and replace the `{}` in the message template `say`.

@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from datetime import timedelta
-from typing import TypeVar, assert_never
+from typing import assert_never
 
 from agents.retry import compute_delay
 from agents.values.counts import count_of
@@ -61,8 +61,6 @@ from etcdmanager.daemon.leader.state.view import (
     Running,
     determine_phase,
 )
-
-V = TypeVar("V", NoCluster, Restoring, Running)
 
 #: Rules for a cluster that does not exist yet. The rules that refuse to create a cluster come before those that
 #: create one, so that none of those runs if a refusal applies.
@@ -284,7 +282,7 @@ def _decide_while_restore_waits(view: ClusterView, waiting_decision: LeaderDecis
     return replace(decision, remarks=(*told, *decision.remarks))
 
 
-def _evaluate_rules(
+def _evaluate_rules[V: (NoCluster, Restoring, Running)](
     rules: Sequence[Callable[[V], RuleResult]], view: V, held: list[str], *, phase_name: str
 ) -> LeaderDecision:
     """Return the first action that a rule returns and that may run now.

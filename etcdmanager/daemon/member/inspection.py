@@ -299,7 +299,7 @@ def _request_version(link: PeerLink, connection: HTTPConnection, tls: EtcdTlsFil
         return replace(link, error=f"its certificate is invalid here: {error.verify_message}")
     except TimeoutError:
         return replace(link, error="connected, but got no response", is_closed=True)
-    except (ssl.SSLEOFError, ConnectionError):
+    except ssl.SSLEOFError, ConnectionError:
         return replace(link, error="it closed the connection", is_closed=True)
     except ssl.SSLError as error:
         return replace(link, error=f"the TLS handshake with this member's certificate failed: {error.reason}")

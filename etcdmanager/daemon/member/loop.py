@@ -16,7 +16,7 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from pathlib import Path
-from typing import TypeVar, assert_never
+from typing import assert_never
 
 from agents.errors import AgentError, DeadlineError, SpecError
 from agents.service.daemon import seconds_until_tick
@@ -49,7 +49,6 @@ from etcdmanager.stored.backups.scratch_directory import delete_abandoned_direct
 
 log = logging.getLogger(__name__)
 
-_T = TypeVar("_T")
 
 #: Interval for checking the disk while idle, to detect manual changes.
 IDLE_POLL_INTERVAL = timedelta(seconds=5)
@@ -238,7 +237,7 @@ class MemberController:
         """Observe the disk and the etcd process, as input for deciding the next step."""
         return (await self.observe_and_read(lambda _: None))[0]
 
-    async def observe_and_read(self, read: Callable[[DiskContents], _T]) -> tuple[MemberObservation, _T]:
+    async def observe_and_read[T](self, read: Callable[[DiskContents], T]) -> tuple[MemberObservation, T]:
         """Observe the member, and call `read` in the same thread. Return both results."""
         running = self.process.record
         known = (
@@ -247,7 +246,7 @@ class MemberController:
             else None
         )
 
-        def read_both() -> tuple[MemberObservation, _T]:
+        def read_both() -> tuple[MemberObservation, T]:
             observation = self._read_observation(known)
             return observation, read(observation.disk)
 
@@ -267,7 +266,7 @@ class MemberController:
         """
         await asyncio.to_thread(self._with_volume_check, lambda: self.state_file.write(state))
 
-    def _with_volume_check(self, work: Callable[[], _T]) -> _T:
+    def _with_volume_check[T](self, work: Callable[[], T]) -> T:
         """Run `work`, checking before and after that the data volume is still attached.
 
         The volume can be detached at any time.

@@ -221,7 +221,7 @@ class StatusPublisher:
             # Replace the status object conditionally instead of using `write`. Replacing also works if the store's
             # disk is full, which is when operators need the status.
             control.replace_if_unchanged(STATUS_KEY, content, control.read_versioned(STATUS_KEY).version)
-        except (NotFoundError, ConflictError):
+        except NotFoundError, ConflictError:
             control.write(STATUS_KEY, content)
         if report is not None:
             ControlStore(self._sources.store).write_leader_report(report)

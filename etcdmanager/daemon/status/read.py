@@ -291,5 +291,5 @@ def read_lock(control: Store) -> LockRecord | None:
     """Read the leader lock, or return None if it is missing or cannot be parsed."""
     try:
         return decode_lock_record(control.read(LOCK_KEY))
-    except (NotFoundError, SpecError):
+    except NotFoundError, SpecError:
         return None

@@ -66,7 +66,7 @@ def _read_report_if_needed(store: Store, etcd: str) -> ClusterReport | None:
     """Return the report, or None if it cannot be read and nothing else points to upstream."""
     try:
         return read_report(store, etcd)
-    except (NotFoundError, AccessError):  # A command that needs the control store reports these errors itself.
+    except NotFoundError, AccessError:  # A command that needs the control store reports these errors itself.
         return None
     except TransientError:
         # The backups alone can rule out upstream, but only the status can rule out a migration.

@@ -54,7 +54,7 @@ def read_metadata(value: bytes) -> ObjectMetadata | None:
             return _from_protobuf(value[len(PROTOBUF_PREFIX) :])
         text = convert_to_json(value)
         return _from_json(json.loads(text)) if text.startswith(b"{") else None
-    except (ValueError, TypeError, KeyError, AttributeError, OverflowError, OSError, RecursionError):
+    except ValueError, TypeError, KeyError, AttributeError, OverflowError, OSError, RecursionError:
         return None
 
 

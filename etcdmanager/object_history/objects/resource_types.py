@@ -49,7 +49,7 @@ def custom_resource_type(definition: Mapping[str, Any]) -> ResourceType | None:
             namespaced=spec["scope"] == "Namespaced",
             directory=f"{spec['group']}/{names['plural']}",
         )
-    except (KeyError, TypeError, AttributeError):
+    except KeyError, TypeError, AttributeError:
         return None
 
 

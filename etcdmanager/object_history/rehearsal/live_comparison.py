@@ -106,7 +106,7 @@ def _try_pod(scratch: KubeApi, spec: Document, fields: frozenset[str]) -> list[s
     template = {"metadata": {"generateName": "rehearsal-"}, "template": {"spec": spec}}
     try:
         created = scratch.create(_TEMPLATES, template, {"dryRun": "All"})
-    except (SpecError, AccessError):
+    except SpecError, AccessError:
         # The error may quote a value.
         return ["new pods, because the server rejects their spec"]
     lost = fields.difference(_list_fields(created["template"]["spec"]))

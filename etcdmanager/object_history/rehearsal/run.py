@@ -217,7 +217,7 @@ class _Rehearsal:
             early = await asyncio.to_thread(self._read, server, list(filter(is_built_in, self.resources)))
         try:
             await server.wait_for(READY_PATH)
-        except (DeadlineError, SpecError):
+        except DeadlineError, SpecError:
             for objects in early.unreadable:
                 if objects.error:
                     self.report.add_unreadable(objects)

@@ -23,9 +23,7 @@ from pathlib import Path, PurePosixPath
 from agents.errors import AccessError
 from etcdmanager.object_history.apiserver.static_pod import ComponentContainer
 
-#: From Linux's sched.h, mount.h, sockios.h and if.h. Python has os.unshare only since 3.12.
-_CLONE_NEWNS = 0x20000
-_CLONE_NEWNET = 0x40000000
+#: From Linux's mount.h, sockios.h and if.h.
 _MS_RDONLY = 0x1
 _MS_REMOUNT = 0x20
 _MS_BIND = 0x1000
@@ -50,7 +48,7 @@ def enter_sandbox(parent: Path) -> Iterator[Path]:
     """
     with Path("/proc/thread-self/ns/net").open("rb") as network:
         try:
-            _call_libc("unshare", _CLONE_NEWNS | _CLONE_NEWNET)
+            os.unshare(os.CLONE_NEWNS | os.CLONE_NEWNET)
         except PermissionError as error:
             raise AccessError(
                 f"cannot isolate the rehearsal from the cluster: {error.strerror}", hint="run this command as root"
@@ -62,7 +60,7 @@ def enter_sandbox(parent: Path) -> Iterator[Path]:
             with _mount_tmpfs(parent) as directory:
                 yield directory
         finally:
-            _call_libc("setns", network.fileno(), _CLONE_NEWNET)
+            os.setns(network, os.CLONE_NEWNET)
 
 
 def build_root(root: Path, container: ComponentContainer, *, binary: Path, replacements: Path | None) -> list[str]:

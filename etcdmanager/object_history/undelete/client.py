@@ -7,7 +7,7 @@ import time
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor, wait
 from datetime import timedelta
-from typing import Self, TypeVar
+from typing import Self
 
 from agents.clock import SystemClock
 from agents.errors import ConflictError, NotFoundError, none_on_error
@@ -17,9 +17,6 @@ from agents.waiting import delays_within, no_delays, poll, retry
 from etcdmanager.object_history.objects.names import ObjectKey
 from etcdmanager.object_history.objects.writes import UNDELETE_MANAGER
 from etcdmanager.object_history.undelete.model import Document
-
-_Item = TypeVar("_Item")
-_Result = TypeVar("_Result")
 
 #: Enough to hide the latency of a remote cluster, and well below the API server's default limit of 200 parallel writes.
 _WORKERS = 16
@@ -50,16 +47,16 @@ class ParallelClient:
         for api in self._clients.values():
             api.close()
 
-    def map(self, function: Callable[[_Item], _Result], items: Iterable[_Item]) -> Iterator[_Result]:
+    def map[Item, Result](self, function: Callable[[Item], Result], items: Iterable[Item]) -> Iterator[Result]:
         """Call `function` for all items in parallel, and yield the results in order."""
         return self._pool.map(function, items)
 
-    def run_all(self, function: Callable[[_Item], object], items: Iterable[_Item]) -> None:
+    def run_all[Item](self, function: Callable[[Item], object], items: Iterable[Item]) -> None:
         """Call `function` for all items in parallel, even if some calls fail. Then raise one of the errors."""
         for future in wait([self._pool.submit(function, item) for item in items]).done:
             future.result()
 
-    def call(self, request: Callable[[KubeApi], _Result]) -> _Result:
+    def call[Result](self, request: Callable[[KubeApi], Result]) -> Result:
         """Run a request with this thread's connection. After HTTP 429, wait as long as the server asks and repeat."""
         if (thread := threading.get_ident()) not in self._clients:
             self._clients[thread] = self._template.clone()

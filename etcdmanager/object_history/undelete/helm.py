@@ -261,7 +261,7 @@ def _parse_revision(key: ObjectKey, record: Document | None) -> Document | None:
         # Helm encodes the payload, and a Secret encodes it again.
         encoded = base64.b64decode(payload) if handler_for(key).has_encoded_data else payload
         revision = json.loads(gzip.decompress(base64.b64decode(encoded)))
-    except (ValueError, TypeError, OSError, EOFError, zlib.error):
+    except ValueError, TypeError, OSError, EOFError, zlib.error:
         return None
     return revision if isinstance(revision, dict) else None
 

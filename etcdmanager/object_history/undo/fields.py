@@ -172,7 +172,7 @@ def _split(path: Steps, *values: Any) -> _Parts | None:
         return _Parts([{} if each is ABSENT else each for each in values], is_list=False)
     if not all(isinstance(each, list) for each in present):
         return None
-    lists = [[] if each is ABSENT else each for each in values]
+    lists: list[Any] = [[] if each is ABSENT else each for each in values]
     if path == _FINALIZERS:
         return _Parts([{item: item for item in each} for each in lists], is_list=True)
     for names in _MERGE_KEYS:

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from concurrent.futures import Future, wait
 from datetime import timedelta
 
-from agents.diagnostics.diagnosis import TIMED_OUT, Observed, Value, try_observe
+from agents.diagnostics.diagnosis import TIMED_OUT, Observed, try_observe
 
 #: The doctor responds within 20 s. The rest is for starting Python on a busy machine.
 _TIME_LIMIT = timedelta(seconds=13)
@@ -25,7 +25,7 @@ class TimeLimit:
         """The time until the deadline, or 0 if it has passed."""
         return max(0.0, self._ends_at - time.monotonic())
 
-    def start(self, call: Callable[[], Value]) -> Callable[[], Observed[Value]]:
+    def start[Value](self, call: Callable[[], Value]) -> Callable[[], Observed[Value]]:
         """Start a call. Return a function that waits for its result or `TIMED_OUT`, and raises its error."""
         future: Future[Value] = Future()
 
@@ -39,6 +39,6 @@ class TimeLimit:
             threading.Thread(target=run, name="doctor", daemon=True).start()
         return lambda: future.result() if wait([future], timeout=self.seconds_left).done else TIMED_OUT
 
-    def observe(self, look: Callable[[], Value]) -> Callable[[], Observed[Value]]:
+    def observe[Value](self, look: Callable[[], Value]) -> Callable[[], Observed[Value]]:
         """Like `start`, but an error becomes an `Unknown`."""
         return self.start(lambda: try_observe(look))

@@ -34,7 +34,7 @@ def resume_leader(target: Target, *, reason: str) -> bool:
     now = target.now()
     try:
         pause = file.read()
-    except (AccessError, SpecError):
+    except AccessError, SpecError:
         pause = LeaderPause(until=now, by="", since=now)
     file.delete()
     if pause is None:

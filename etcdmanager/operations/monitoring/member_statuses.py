@@ -59,7 +59,7 @@ def _collect_reports(
     direct_report, query_error = _query_local_cluster(target)
     try:
         return read_latest_report(target), direct_report, query_error
-    except (AccessError, TransientError):
+    except AccessError, TransientError:
         if direct_report is None:
             raise
         return None, direct_report, query_error

@@ -43,7 +43,7 @@ def suggesting_next_source(target: Target, source: str) -> Iterator[None]:
     """If the recovery from `source` fails and no member serves, add the command for the next source to the hint."""
     try:
         yield
-    except (BusyError, DeadlineError, SpecError):
+    except BusyError, DeadlineError, SpecError:
         raise
     except AgentError as error:
         if not error.code.startswith(_UNRELATED_CODES):

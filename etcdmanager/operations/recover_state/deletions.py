@@ -131,7 +131,7 @@ def assume_deletion_times(history: History, creations: Sequence[datetime]) -> Hi
             return replace(version, ended_at=following.written_at)
         return replace(version, ended_at=last_writes[number] + _INSTANT, is_deleted=True)
 
-    return {key: list(map(date, versions, [*versions[1:], None])) for key, versions in history.items()}
+    return {key: list(map(date, versions, [*versions[1:], None], strict=False)) for key, versions in history.items()}
 
 
 def _list_deleted(history: History) -> list[ObjectVersion]:

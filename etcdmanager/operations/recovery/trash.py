@@ -129,5 +129,5 @@ def _read_revision(data_dir: Path) -> int | None:
     try:
         with (data_dir / "member/snap/db").open("rb") as file:
             return read_summary(file).revision
-    except (OSError, VerificationError):
+    except OSError, VerificationError:
         return None

@@ -12,7 +12,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from agents.errors import (
     AccessError,
@@ -38,8 +38,6 @@ from etcdmanager.stored.control.backup_request import BackupResponse
 from etcdmanager.stored.control.restore_command import RestoreCommand
 from etcdmanager.stored.control.restore_records import RestoreFailure, RestoreProgressReport, RestoreReceipt
 from etcdmanager.stored.control.store import ControlStore
-
-_Result = TypeVar("_Result")
 
 _POLL_SECONDS = 0.4
 #: Stop watching after the store has been unreachable for this long. The restore does not depend on this process.
@@ -118,7 +116,7 @@ class RestoreWatcher:
         outcome = self._watch(poll, timeout)
         return outcome if isinstance(outcome, RestoreReceipt) else None
 
-    def _watch(self, poll: Callable[[], _Result | RestoreFailure | None], timeout: timedelta) -> _Result:
+    def _watch[Result](self, poll: Callable[[], Result | RestoreFailure | None], timeout: timedelta) -> Result:
         self._advanced_at = time.monotonic()
         try:
             return self._poll_until_result(poll, timeout)
@@ -162,10 +160,12 @@ class RestoreWatcher:
             self._listener.on_pre_restore_backup_finished(time.monotonic() - started)
         return response
 
-    def _poll_until_result(self, poll: Callable[[], _Result | RestoreFailure | None], timeout: timedelta) -> _Result:
+    def _poll_until_result[Result](
+        self, poll: Callable[[], Result | RestoreFailure | None], timeout: timedelta
+    ) -> Result:
         unreachable_since: float | None = None
         while time.monotonic() - self._advanced_at < (timeout + self._extension).total_seconds():
-            outcome: _Result | RestoreFailure | None = None
+            outcome: Result | RestoreFailure | None = None
             try:
                 outcome = poll()
                 if outcome is None:

@@ -50,7 +50,7 @@ def read_latest_report(target: Target) -> ClusterReport:
             local = replace(local, refuted=f"{local.told_by} has stopped updating its status")
     try:
         stored = read_report(target.store, target.etcd)
-    except (TransientError, AccessError, NotFoundError):
+    except TransientError, AccessError, NotFoundError:
         if local is None:
             raise
         return local

@@ -9,7 +9,6 @@ import secrets
 import time
 from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
-from typing import TypeVar
 
 from agents.diagnostics.diagnosis import Problem
 from agents.errors import AgentError, DeadlineError, TransientError, none_on_error
@@ -29,7 +28,6 @@ _DELAY_CHECK_SECONDS = 5.0
 _MAX_AWAITED_BACKUPS = 2
 #: The codes of the problems that prevent the leader from taking a backup.
 _BLOCKING_CODES = ("store-", "no-quorum", "member-busy")
-Answer = TypeVar("Answer")
 #: Receives the backup that is running, if any, and a problem that has just started to delay the requested backup.
 BackupWaitCallback = Callable[[RunningBackupStatus | None, Problem | None], None]
 
@@ -39,7 +37,7 @@ def new_request_id(now: datetime) -> str:
     return f"{now:%Y%m%dT%H%M%SZ}-{secrets.token_hex(4)}"
 
 
-def poll_for_response(look: Callable[[], Answer | None], *, within: timedelta) -> Answer | None:
+def poll_for_response[Answer](look: Callable[[], Answer | None], *, within: timedelta) -> Answer | None:
     """Poll for a response until one arrives, and return it. Return None on timeout.
 
     `look` reads the response, or returns None if there is none yet. Transient store errors are ignored, because the

@@ -37,7 +37,7 @@ async def scratch_directory(parent: Path) -> AsyncIterator[Path]:
     try:
         yield directory
     finally:
-        await asyncio.shield(asyncio.to_thread(shutil.rmtree, directory, ignore_errors=True))
+        await asyncio.shield(asyncio.to_thread(lambda: shutil.rmtree(directory, ignore_errors=True)))
         lock.close()
 
 

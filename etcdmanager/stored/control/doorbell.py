@@ -38,5 +38,5 @@ def read_doorbell(control: Store) -> bytes:
     """
     try:
         return control.read(DOORBELL_KEY)
-    except (NotFoundError, AccessError):
+    except NotFoundError, AccessError:
         return b""

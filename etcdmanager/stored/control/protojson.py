@@ -11,24 +11,21 @@ This project's own documents use the same encoding, with times as RFC 3339 strin
 from __future__ import annotations
 
 import json
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from agents.codec.decode import decode
 from agents.codec.documents import describe_value, load_json
 from agents.codec.encode import encode
 from agents.errors import SpecError
 
-T = TypeVar("T")
-T_co = TypeVar("T_co", covariant=True)
 
-
-class DocumentParser(Protocol[T_co]):
+class DocumentParser[T](Protocol):
     """A function that parses a document, or raises SpecError. `where` is the document's name for error messages."""
 
-    def __call__(self, content: bytes, *, where: str) -> T_co: ...  # noqa: D102
+    def __call__(self, content: bytes, *, where: str) -> T: ...  # noqa: D102
 
 
-def parse_protojson(kind: type[T], content: bytes, *, where: str) -> T:
+def parse_protojson[T](kind: type[T], content: bytes, *, where: str) -> T:
     """Parse a JSON object into an instance of the dataclass `kind`.
 
     Raises:

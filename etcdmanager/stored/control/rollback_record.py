@@ -78,7 +78,7 @@ def read_last_rollback(store: Store) -> Rollback | None:
     """Return the record even if its notice has ended, or None if it is missing or unreadable."""
     try:
         return parse_protojson(Rollback, store.read(ROLLBACK_PATH), where=ROLLBACK_PATH)
-    except (NotFoundError, SpecError):
+    except NotFoundError, SpecError:
         return None
     except AccessError as error:
         raise_if_reads_are_denied(store, error)

@@ -12,7 +12,6 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from functools import partial
-from typing import Generic, TypeVar
 
 from agents.errors import AccessError, ConflictError, NotFoundError, SpecError, VerificationError, none_on_error
 from agents.stores.concurrent import RequestBatch, map_requests
@@ -70,15 +69,12 @@ _SINGLETON_KEYS = frozenset({SPEC_KEY, CREATED_KEY, FORMATION_KEY})
 #: numeric suffix. Upstream always uses the first suffix, so it overwrites a command that was queued in the same second.
 _MAX_COMMANDS_PER_SECOND = 100
 
-_D = TypeVar("_D")
-_R = TypeVar("_R", BackupRequest, MemberRequest)
-
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class VersionedDocument(Generic[_D]):
+class VersionedDocument[D]:
     """A parsed document and the version of the store object that it was read from."""
 
-    document: _D
+    document: D
     version: str
 
 
@@ -281,7 +277,9 @@ class ControlStore:
             single=tuple(entry for entry in entries if entry.key in _SINGLETON_KEYS),
         )
 
-    def _read_requests(self, keys: Iterable[str], kind: type[_R], bad: list[InvalidControlObject]) -> tuple[_R, ...]:
+    def _read_requests[R: (BackupRequest, MemberRequest)](
+        self, keys: Iterable[str], kind: type[R], bad: list[InvalidControlObject]
+    ) -> tuple[R, ...]:
         requests = (stored.document for key in keys if (stored := self._read_or_skip(key, kind, bad)))
         return tuple(sorted(requests, key=lambda request: (request.requested_at, request.id)))
 
@@ -547,30 +545,30 @@ class ControlStore:
 
     # --- reading ---------------------------------------------------------------------------------------------------
 
-    def _read_optional(self, key: str, kind: type[_D] | DocumentParser[_D]) -> _D | None:
+    def _read_optional[D](self, key: str, kind: type[D] | DocumentParser[D]) -> D | None:
         stored = self._read_versioned(key, kind)
         return None if stored is None else stored.document
 
-    def _read_versioned(self, key: str, kind: type[_D] | DocumentParser[_D]) -> VersionedDocument[_D] | None:
+    def _read_versioned[D](self, key: str, kind: type[D] | DocumentParser[D]) -> VersionedDocument[D] | None:
         blob = none_on_error(NotFoundError, lambda: self._store.read_versioned(key))
         if blob is None:
             return None
         where = f"{self._store.url}/{key}"
-        parse: DocumentParser[_D] = partial(parse_protojson, kind) if isinstance(kind, type) else kind
+        parse: DocumentParser[D] = partial(parse_protojson, kind) if isinstance(kind, type) else kind
         return VersionedDocument(document=parse(blob.content, where=where), version=blob.version)
 
-    def _read_or_skip(
-        self, key: str, kind: type[_D] | DocumentParser[_D], bad: list[InvalidControlObject]
-    ) -> VersionedDocument[_D] | None:
+    def _read_or_skip[D](
+        self, key: str, kind: type[D] | DocumentParser[D], bad: list[InvalidControlObject]
+    ) -> VersionedDocument[D] | None:
         """Return a document, or None if it was deleted since the listing.
 
         If the document is invalid or unreadable, add it to `bad` and return None.
         """
         return self._skip_if_invalid(key, lambda: self._read_versioned(key, kind), bad)
 
-    def _skip_if_invalid(
-        self, key: str, read: Callable[[], VersionedDocument[_D] | None], bad: list[InvalidControlObject]
-    ) -> VersionedDocument[_D] | None:
+    def _skip_if_invalid[D](
+        self, key: str, read: Callable[[], VersionedDocument[D] | None], bad: list[InvalidControlObject]
+    ) -> VersionedDocument[D] | None:
         try:
             return read()
         except (AccessError, SpecError) as error:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable
 from dataclasses import replace
-from typing import TypeVar
 
 from agents.errors import SpecError
 from etcdmanager.stored.backups.formats.manifest import POINT_IN_TIME
@@ -18,8 +17,6 @@ from etcdmanager.stored.deltas.point_in_time import RestorePoint, RestorePointFi
 from etcdmanager.stored.deltas.store import DeltaStore
 
 log = logging.getLogger(__name__)
-
-_Result = TypeVar("_Result")
 
 
 def find_backup_point(backups: BackupStore, name: str) -> RestorePoint | None:
@@ -65,13 +62,13 @@ def find_point_at_backup_revision(backups: BackupStore, name: str) -> RestorePoi
     return RestorePointFinder(backups).find_by_revision(manifest.revision, in_chain=max(chains))
 
 
-def read_from_intact_base(
-    backups: BackupStore, point: RestorePoint, read: Callable[[RestorePoint], _Result]
-) -> _Result:
+def read_from_intact_base[Result](
+    backups: BackupStore, point: RestorePoint, read: Callable[[RestorePoint], Result]
+) -> Result:
     """Call `read` with the point, and after each corrupt base backup with another path to the same revision."""
     untried = [point]
 
-    def attempt() -> _Result:
+    def attempt() -> Result:
         if untried:
             return read(untried.pop())
         other = RestorePointFinder(backups).find_by_revision(point.path.revision, in_chain=point.path.lineage)

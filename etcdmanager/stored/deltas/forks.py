@@ -81,7 +81,7 @@ async def differs_from_backup(client: EtcdClient, manifest: BackupManifest, stat
     try:
         hashed = await client.hash_kv(revision=manifest.revision)
     # etcd may refuse to hash the revision at which it was compacted, and a slow disk must not stop the collection.
-    except (DeadlineError, NotFoundError):
+    except DeadlineError, NotFoundError:
         return False
     return hashed.compact_revision == manifest.hash_compact_revision and hashed.hash != manifest.hash_kv
 

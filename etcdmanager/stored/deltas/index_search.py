@@ -6,7 +6,7 @@ import logging
 from collections.abc import Callable, Generator, Iterator, Sequence
 from dataclasses import replace
 from functools import lru_cache, partial
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from agents.errors import AccessError, AgentError, VerificationError
 from agents.stores.concurrent import Download, read_ahead
@@ -33,8 +33,6 @@ _REMEMBERED_KEYS = 1 << 16
 #: Fewer deltas are read before a message about them could be.
 _MIN_REPORTED_DELTAS = 50
 
-_Result = TypeVar("_Result")
-
 
 class _Choice(NamedTuple):
     span: RevisionSpan
@@ -60,7 +58,7 @@ class IndexedDeltas:
 
     def read(
         self, chain: DeltaChainId, spans: Sequence[RevisionSpan], *, after: int, select: KeyFilter
-    ) -> Generator[tuple[RevisionSpan, Callable[[], DeltaSegment]], None, None]:
+    ) -> Generator[tuple[RevisionSpan, Callable[[], DeltaSegment]]]:
         """Yield each span with a function that reads it. A delta that is not needed has few times and no changes."""
         for number, (choice, download) in enumerate(read_ahead(self._plan(chain, spans, after, select))):
             self._report(number, len(spans))
@@ -84,7 +82,7 @@ class IndexedDeltas:
                     sizes[format_index_key(_format_key(chain, delta.span)) not in self._files.sizes] += delta.size_bytes
         return sizes[0], sizes[1]
 
-    def repeat_after_damage(self, search: Callable[[], _Result]) -> _Result:
+    def repeat_after_damage[Result](self, search: Callable[[], Result]) -> Result:
         """Run a search of several passes until all of them have seen the same unreadable deltas."""
         while True:
             known = self._damaged
@@ -164,7 +162,7 @@ class IndexedDeltas:
         key = _format_key(chain, span)
         try:
             segment = self.deltas.decrypt_and_decode(chain, span, download(), select if index else observe)
-        except (AccessError, VerificationError):
+        except AccessError, VerificationError:
             self._damaged += index is not None
             self._indexes[key] = None
             raise

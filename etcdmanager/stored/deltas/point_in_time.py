@@ -246,7 +246,7 @@ class RestorePointFinder:
         try:
             segments = self._deltas.read_consecutive(lineage, covering, select=select_no_keys)
             return next((segment for segment in segments if segment.last >= revision), None)
-        except (AccessError, NotFoundError, VerificationError):
+        except AccessError, NotFoundError, VerificationError:
             return None  # A restore that needs this delta reports the error.
 
     def _find_path(
@@ -261,7 +261,7 @@ class RestorePointFinder:
             return path
         try:
             return self._find_path(revision, lineage, [full for full in fulls if full != path.full], chains)
-        except (AccessError, NotFoundError):
+        except AccessError, NotFoundError:
             if chain.is_superseded(lineage, chains):
                 raise
             return path
@@ -437,7 +437,7 @@ def _parse_date_time(text: str, option: str, *, assume_utc: bool) -> datetime:
             parsed = datetime.fromisoformat(_OFFSET.sub(r"\1", bare))
             if parsed.tzinfo is not None:
                 return parsed.astimezone(UTC)
-        except (ValueError, OverflowError):
+        except ValueError, OverflowError:
             raise error from None
         if assume_utc:
             return parsed.replace(tzinfo=UTC)

@@ -162,7 +162,7 @@ def _extend(
         return full
     try:
         changes = read_last_changes(deltas, chain, [delta.span for delta in stored if delta.span.last <= end])
-    except (AccessError, VerificationError):
+    except AccessError, VerificationError:
         return full
     if end == full.manifest.revision:
         return replace(full, changes=changes)

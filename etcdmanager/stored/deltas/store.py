@@ -124,7 +124,7 @@ class DeltaStore:
             for span, read in self.read_ahead(lineage, remaining, select):
                 try:
                     segment = read()
-                except (AccessError, NotFoundError, VerificationError):
+                except AccessError, NotFoundError, VerificationError:
                     failed.add(span)
                     others = set(self.list().get(lineage, ())) - failed
                     replacement = find_covering_spans(others, after=span.first - 1, until=remaining[-1].last)
@@ -138,7 +138,7 @@ class DeltaStore:
 
     def read_ahead(
         self, lineage: DeltaChainId, spans: Iterable[RevisionSpan], select: KeyFilter | None
-    ) -> Generator[tuple[RevisionSpan, Callable[[], DeltaSegment]], None, None]:
+    ) -> Generator[tuple[RevisionSpan, Callable[[], DeltaSegment]]]:
         """Yield each span with a function that is like `read`, but whose download has already begun."""
 
         def read(span: RevisionSpan, download: Callable[[], bytes]) -> DeltaSegment:

@@ -66,7 +66,7 @@ def find_damaged_objects(backups: BackupStore, *, after_revision: int) -> frozen
         for span, read in deltas.read_ahead(chain, (s for s in spans if s.last > after_revision), lambda _: False):
             try:
                 read()
-            except (AccessError, NotFoundError, VerificationError):
+            except AccessError, NotFoundError, VerificationError:
                 damaged.add(f"{DELTAS}/{format_delta_key(str(chain), span.first, span.last)}")
     return frozenset(damaged)
 
@@ -83,7 +83,7 @@ def _read_owner(secondary: Store) -> str | None:
     """Return the URL of the store whose leader copies to `secondary`, or None if no leader has claimed it."""
     try:
         return str(json.loads(secondary.read(COPY_OF))["copyOf"])
-    except (NotFoundError, ValueError, KeyError):
+    except NotFoundError, ValueError, KeyError:
         return None
 
 

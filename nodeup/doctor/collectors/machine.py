@@ -8,7 +8,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from datetime import timedelta
 from functools import partial
 
-from agents.diagnostics.diagnosis import Observed, Unknown, Value, try_observe
+from agents.diagnostics.diagnosis import Observed, Unknown, try_observe
 from agents.errors import NotFoundError
 from agents.host.distribution import DistributionFamily, parse_os_release
 from agents.host.elf import HEAD_BYTES, parse_elf_architecture
@@ -91,7 +91,7 @@ def collect_disk(host: Host) -> DiskView:
     )
 
 
-def find_containerd_setting(host: Host, kind: type[Value], *keys: str) -> Value | None:
+def find_containerd_setting[Value](host: Host, kind: type[Value], *keys: str) -> Value | None:
     """Return the first value of this type under one of the keys, in any table, because it depends on the version."""
     settings = _iter_settings(tomllib.loads(read_host_text(host, CONTAINERD_CONFIG)))
     return next((value for key, value in settings if key in keys and isinstance(value, kind)), None)

@@ -9,7 +9,6 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 from email.utils import parsedate_to_datetime
-from typing import TypeVar
 
 from agents.diagnostics.diagnosis import Observed, Unknown, try_observe, value_or_none
 from agents.errors import TransientError, none_on_error
@@ -19,9 +18,6 @@ from agents.net.proxies import ProxySettings
 from agents.net.tls import create_unverified_context
 from nodeup.bootstrap.client import resolve_addresses
 from nodeup.doctor.view import ResolvedName
-
-Value = TypeVar("Value")
-Item = TypeVar("Item")
 
 #: Timeout for one request. The whole doctor run should take less than 15 s.
 PROBE_TIMEOUT_SECONDS = 4.0
@@ -54,7 +50,7 @@ class ServerProbeResult:
     asked: datetime | None = None
 
 
-def call_with_timeout(seconds: float, look: Callable[[], Value]) -> Observed[Value]:
+def call_with_timeout[Value](seconds: float, look: Callable[[], Value]) -> Observed[Value]:
     """Call a function (`look`) with a timeout, and return its result, or `Unknown` if it fails or times out.
 
     The call runs in a daemon thread, so a hung call does not keep the process from exiting.
@@ -62,7 +58,7 @@ def call_with_timeout(seconds: float, look: Callable[[], Value]) -> Observed[Val
     return map_in_parallel([look], lambda call: call(), seconds)[0]
 
 
-def map_in_parallel(
+def map_in_parallel[Item, Value](
     questions: Iterable[Item], ask: Callable[[Item], Value], seconds: float
 ) -> tuple[Observed[Value], ...]:
     """Call a function (`ask`) on all items in parallel with one shared timeout, and return the results in order.

@@ -44,7 +44,7 @@ def find_pending_volume(unit: str, host: Host) -> PendingVolume | None:
         return None
     try:
         return _find_pending_in_status(read_status(host, get_status_path("protokube")), match[1])
-    except (NotFoundError, SpecError):
+    except NotFoundError, SpecError:
         return None
 
 

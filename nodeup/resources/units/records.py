@@ -79,7 +79,7 @@ def find_restart_reason(unit: PlannedUnit, host: Host, context: RunContext, prop
         return f"there is no record of the configuration with which the unit {kind}" if has_known_inputs else ""
     try:
         recorded_digests = parse_json(stamp)["inputs"]
-    except (ValueError, KeyError, TypeError):
+    except ValueError, KeyError, TypeError:
         return f"the record of its last start, {STAMP_DIRECTORY}/{unit.full_name}.json, is corrupt"
     current_digests = compute_input_digests(unit, host, context)
     changed = sorted(
@@ -104,7 +104,7 @@ def was_start_queued(unit: PlannedUnit, host: Host) -> bool:
     """Return True if nodeup did not see the end of the unit's last start."""
     try:
         return bool(parse_json(host.read(f"{STAMP_DIRECTORY}/{unit.full_name}.json"))["queued"])
-    except (NotFoundError, ValueError, KeyError, TypeError):
+    except NotFoundError, ValueError, KeyError, TypeError:
         return False
 
 
@@ -169,7 +169,7 @@ def read_restart_count_at_start(host: Host, name: str) -> int:
     """
     try:
         return int(parse_json(host.read(f"{STAMP_DIRECTORY}/{name}.json"))["restarts"])
-    except (NotFoundError, ValueError, KeyError, TypeError):
+    except NotFoundError, ValueError, KeyError, TypeError:
         return 0
 
 

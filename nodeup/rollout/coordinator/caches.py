@@ -8,7 +8,6 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable
 from datetime import timedelta
 from functools import partial
-from typing import Generic, TypeVar
 
 from agents.clock import SystemClock
 from agents.errors import AgentError, NotFoundError, none_on_error
@@ -24,7 +23,6 @@ WATCH_TIMEOUT = timedelta(minutes=5)
 #: A restarting API server refuses connections, so frequent retries cost it nothing.
 RETRY_INTERVAL = timedelta(milliseconds=500)
 
-_T = TypeVar("_T")
 
 _NODES_PATH = "/api/v1/nodes"
 
@@ -41,7 +39,7 @@ def get_key(document: Document) -> str:
     return "/".join(filter(None, (metadata.get("namespace"), metadata["name"])))
 
 
-class WatchCache(ABC, Generic[_T]):
+class WatchCache[T](ABC):
     """A copy of a collection that a background thread keeps current. It lists again only if its watch fails.
 
     The copy never goes back in time. `on_change` is called from the background thread.
@@ -55,7 +53,7 @@ class WatchCache(ABC, Generic[_T]):
         self._on_change = on_change
         self._lock = threading.Lock()
         self._closed = threading.Event()
-        self._summaries: dict[str, _T] = {}
+        self._summaries: dict[str, T] = {}
         self._changed: set[str] = set()
         self._is_current = False
         # A server closes the watch of a client that falls behind in a burst of changes. A list would add to the load.
@@ -82,23 +80,23 @@ class WatchCache(ABC, Generic[_T]):
         """Make the background thread end at its next event."""
         self._closed.set()
 
-    def snapshot(self) -> tuple[_T, ...]:
+    def snapshot(self) -> tuple[T, ...]:
         """Return all summaries, sorted by key."""
         with self._lock:
             return tuple(self._summaries[key] for key in sorted(self._summaries))
 
-    def take_changes(self) -> dict[str, _T | None]:
+    def take_changes(self) -> dict[str, T | None]:
         """Return the summaries that changed since the previous call, by key. A deleted object is None."""
         with self._lock:
             changed = self._changed
             self._changed = set()
             return {key: self._summaries.get(key) for key in changed}
 
-    def _list(self) -> tuple[dict[str, _T], str]:
+    def _list(self) -> tuple[dict[str, T], str]:
         return _list_summaries(self._api, self._path, partial(self._summarize, ""))
 
     @abstractmethod
-    def _summarize(self, kind: str, document: Document) -> _T:
+    def _summarize(self, kind: str, document: Document) -> T:
         """Return the summary of an object. `kind` is the type of its event, or "" if the object was listed."""
 
     def _run(self) -> None:
@@ -128,7 +126,7 @@ class WatchCache(ABC, Generic[_T]):
             log.info("lost the watch of %s: %s", self._path, error)
             self._is_current = False
 
-    def _store(self, key: str, summary: _T | None) -> None:
+    def _store(self, key: str, summary: T | None) -> None:
         if self._summaries.get(key) == summary:
             return
         with self._lock:
@@ -185,9 +183,9 @@ class NodeCache(WatchCache[ClusterNode]):
         return node
 
 
-def _list_summaries(api: KubeApi, path: str, summarize: Callable[[Document], _T]) -> tuple[dict[str, _T], str]:
+def _list_summaries[T](api: KubeApi, path: str, summarize: Callable[[Document], T]) -> tuple[dict[str, T], str]:
     """Return the summaries of a collection by key, and the resource version of the list, which is a consistent read."""
-    summaries: dict[str, _T] = {}
+    summaries: dict[str, T] = {}
     for page in api.iter_pages(path):
         summaries |= {get_key(item): summarize(item) for item in page.get("items") or ()}
     return summaries, page["metadata"].get("resourceVersion", "")

@@ -121,5 +121,5 @@ def get_secret_value(secret: Document, kind: str, key: str) -> bytes:
 def _normalize(content: bytes) -> bytes:
     try:
         return json.dumps(load_yaml(content, where="nodeup config"), sort_keys=True).encode()
-    except (SpecError, TypeError):
+    except SpecError, TypeError:
         return content

@@ -8,14 +8,11 @@ from __future__ import annotations
 import base64
 from collections.abc import Mapping
 from dataclasses import dataclass, field
-from typing import TypeVar
 
 from agents.errors import none_on_error
 from agents.kube.encryption_config import IDENTITY, EncryptionConfig
 from agents.secret import Secret
 from nodeup.spec.section import Section
-
-_T = TypeVar("_T")
 
 ENCRYPTION_SECRET = "encryptionconfig"  # noqa: S105 - the secret's name
 ALL_RESOURCES = "*.*"
@@ -51,7 +48,7 @@ def parse_encryption_keys(content: bytes) -> dict[str, list[EncryptionKey]]:
     }
 
 
-def get_for_resource(entries: Mapping[str, _T], resource: str) -> _T | None:
+def get_for_resource[T](entries: Mapping[str, T], resource: str) -> T | None:
     """Return the most specific entry for a name such as "secrets" or "deployments.apps". "*." is the core group."""
     patterns = (resource, f"*.{resource.partition('.')[2]}", ALL_RESOURCES)
     return next((entries[pattern] for pattern in patterns if pattern in entries), None)

@@ -17,7 +17,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from agents.codec.versioned_json import dump_versioned_json, load_versioned_json
 from agents.errors import BusyError, ConflictError, NotFoundError, SpecError, none_on_error
@@ -43,7 +43,6 @@ if TYPE_CHECKING:
 #: A coordinator writes the record several times a second while it updates a large batch.
 _CONFLICT_ATTEMPTS = 20
 
-_T = TypeVar("_T")
 
 _RBAC = "rbac.authorization.k8s.io"
 _ROLES_PATH = f"/apis/{_RBAC}/v1/namespaces/{ROLLOUT_NAMESPACE}/roles"
@@ -82,7 +81,7 @@ def write_rollout(api: KubeApi, rollout: Rollout, *, replaces: StoredRollout | N
     return parse_rollout(api.replace(f"{SECRETS_PATH}/{ROLLOUT_SECRET}", secret))
 
 
-def retry_on_conflict(attempt: Callable[[], _T]) -> _T:
+def retry_on_conflict[T](attempt: Callable[[], T]) -> T:
     """Repeat a read and its conditional write if another writer came first. Raise ConflictError if that persists."""
     return retry(attempt, on=ConflictError, delays=no_delays(attempts=_CONFLICT_ATTEMPTS))
 
@@ -187,7 +186,7 @@ def read_result(api: KubeApi, task_id: str, *, node_uid: str) -> TaskResult | No
     try:
         content = get_secret_value(api.get(f"{SECRETS_PATH}/{name}"), "result", "result")
         result = load_versioned_json("TaskResult", TaskResult, content, where=name)
-    except (NotFoundError, SpecError):
+    except NotFoundError, SpecError:
         return None
     return result if result.task == task_id else None
 

@@ -32,7 +32,7 @@ def read_key_id(token: bytes) -> str:
     """Return the ID of the key that signed a token, or "" if the token has none, as in old Kubernetes versions."""
     try:
         return str(parse_json(base64.urlsafe_b64decode(token.partition(b".")[0] + b"=="))["kid"])
-    except (ValueError, LookupError, TypeError):
+    except ValueError, LookupError, TypeError:
         return ""
 
 
@@ -40,7 +40,7 @@ def find_jwks_problems(jwks: bytes, keyset: Keyset) -> Iterator[str]:
     """Yield how a JSON Web Key Set differs from a keyset. Keys from other sources are ignored."""
     try:
         listed = {key.get("kid") for key in parse_json(jwks)["keys"] or ()}
-    except (ValueError, LookupError, TypeError, AttributeError):
+    except ValueError, LookupError, TypeError, AttributeError:
         yield "is not a valid JWKS"
         return
     items = [item for item in keyset.items if item.certificate_pem]

@@ -104,7 +104,7 @@ def _load_zone(name: str) -> tzinfo:
         raise _build_error(f"the time zone must be UTC or an IANA name with a region, found {name!r}")
     try:
         return ZoneInfo(name)
-    except (ZoneInfoNotFoundError, ValueError, OSError):
+    except ZoneInfoNotFoundError, ValueError, OSError:
         raise _build_error(f"this machine's time zone database (package tzdata) does not have {name!r}") from None
 
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import ctypes
 import os
 import socket
 from collections.abc import Iterator
@@ -29,8 +28,6 @@ _PULL_TIMEOUT = timedelta(seconds=10)
 _CTR_TIMEOUT = timedelta(seconds=20)
 #: A connection that starts before kube-proxy has its rules never succeeds, so a new one is better than a long wait.
 _CONNECT_TIMEOUT = timedelta(milliseconds=500)
-#: Source: Linux include/uapi/linux/sched.h.
-_CLONE_NEWNET = 0x40000000
 
 
 @dataclass(frozen=True, slots=True)
@@ -110,7 +107,5 @@ class PodListener:
 
 def _listen_in_namespace(namespace: Path, address: str, port: int) -> socket.socket:
     with namespace.open("rb") as file:
-        # os.setns needs Python 3.12.
-        if ctypes.CDLL(None, use_errno=True).setns(file.fileno(), _CLONE_NEWNET):
-            raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+        os.setns(file, os.CLONE_NEWNET)
     return socket.create_server((address, port), family=socket.AF_INET6 if ":" in address else socket.AF_INET)

@@ -86,7 +86,7 @@ def probe_tls(address: tuple[str, int]) -> TlsServer | None:
     if _CERTIFICATE not in messages:
         try:
             return TlsServer(certificate_pem=ssl.get_server_certificate(address, timeout=_TIMEOUT_SECONDS).encode())
-        except (ssl.SSLError, ConnectionResetError):
+        except ssl.SSLError, ConnectionResetError:
             return None
     _, leaf = next(_split(messages[_CERTIFICATE][3:], header=0, length=3))
     names = b""

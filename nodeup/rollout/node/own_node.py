@@ -5,7 +5,6 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Collection
 from datetime import timedelta
-from typing import TypeVar
 
 from agents.clock import Clock
 from agents.errors import AccessError, AgentError, NotFoundError, SpecError
@@ -42,8 +41,6 @@ _RETRY_TIMEOUT = timedelta(minutes=5)
 #: The time that an API server may take to see a new Role, or to fill its caches after a restart.
 _PERMISSION_DELAY = timedelta(seconds=10)
 
-_T = TypeVar("_T")
-
 
 class OwnNode:
     """A client for this machine's Node and for the status and result of its task."""
@@ -64,7 +61,7 @@ class OwnNode:
             self._api.close()
             self._api = None
 
-    def call(self, request: Callable[[KubeApi], _T]) -> _T:
+    def call[T](self, request: Callable[[KubeApi], T]) -> T:
         """Send a request once."""
         if self._api is None:
             self._api = KubeApi(read_kubeconfig_access(self._host, KUBELET_KUBECONFIG), timeout=_REQUEST_TIMEOUT)
@@ -74,7 +71,7 @@ class OwnNode:
             self.close()
             raise
 
-    def call_with_retries(self, request: Callable[[KubeApi], _T]) -> _T:
+    def call_with_retries[T](self, request: Callable[[KubeApi], T]) -> T:
         """Send a request until the API server is back. A denied request is retried only for `_PERMISSION_DELAY`."""
         denied_since: float | None = None
 

@@ -126,7 +126,7 @@ def _is_responding(endpoint: MetricsServer) -> bool:
     """Return whether one request succeeds. The server may be at its limit, or the request may miss its deadline."""
     try:
         return _get(endpoint.port, "/metrics")[0] == 200
-    except (urllib.error.URLError, ConnectionError, http.client.HTTPException):
+    except urllib.error.URLError, ConnectionError, http.client.HTTPException:
         return False
 
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import ctypes
 import os
 import subprocess
 from collections.abc import Iterator
@@ -65,11 +64,11 @@ class Network:
             Path("/proc/thread-self/ns/net").open("rb") as outside,
             Path(f"/run/netns/{self.namespace}").open("rb") as inside,
         ):
-            _set_namespace(inside.fileno())
+            os.setns(inside.fileno())
             try:
                 yield
             finally:
-                _set_namespace(outside.fileno())
+                os.setns(outside.fileno())
 
     def add_address(self, address: str) -> None:
         """Give the bridge another address for services to listen on."""
@@ -111,9 +110,3 @@ class Network:
                 service.wait()
         for namespace in (*self._plugged, self.namespace):
             host("ip", "netns", "del", namespace, check=False)
-
-
-def _set_namespace(descriptor: int) -> None:
-    # os.setns needs Python 3.12.
-    if ctypes.CDLL(None, use_errno=True).setns(descriptor, 0):
-        raise OSError(ctypes.get_errno(), "setns failed")

@@ -4,11 +4,8 @@ from __future__ import annotations
 
 import subprocess
 from collections.abc import Callable
-from typing import TypeVar
 
 from tests.support.waiting import describe_timeout, poll
-
-T = TypeVar("T")
 
 
 class HarnessError(Exception):
@@ -26,7 +23,7 @@ def host(
     return result
 
 
-def eventually(condition: Callable[[], T | None], *, within: float, what: str, every: float = 0.05) -> T:
+def eventually[T](condition: Callable[[], T | None], *, within: float, what: str, every: float = 0.05) -> T:
     """Poll `condition` and return its first truthy result. Raise `HarnessError` after `within` seconds."""
     if value := poll(condition, within=within, every=every):
         return value

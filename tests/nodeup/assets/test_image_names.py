@@ -5,6 +5,7 @@ from __future__ import annotations
 import bz2
 import gzip
 import lzma
+from compression import zstd
 from pathlib import Path
 
 import pytest
@@ -69,8 +70,8 @@ def test_image_name_is_normalized_like_docker(text: str, name: str) -> None:
     assert normalize_image_name(text) == name
 
 
-@pytest.mark.parametrize("compress", [gzip.compress, lzma.compress, bz2.compress])
-def test_decompress_supports_gzip_xz_and_bzip2(compress: type, tmp_path: Path) -> None:
+@pytest.mark.parametrize("compress", [gzip.compress, lzma.compress, bz2.compress, zstd.compress])
+def test_decompress_supports_gzip_xz_bzip2_and_zstd(compress: type, tmp_path: Path) -> None:
     archive = docker_archive(["hello:1"])
     (tmp_path / "a").write_bytes(compress(archive))
 
@@ -79,8 +80,10 @@ def test_decompress_supports_gzip_xz_and_bzip2(compress: type, tmp_path: Path) -
     assert not decompress(tmp_path / "plain", tmp_path / "other")
 
 
-def test_decompress_rejects_truncated_archive(tmp_path: Path) -> None:
-    (tmp_path / "a").write_bytes(gzip.compress(docker_archive(["hello:1"]))[:-20])
+@pytest.mark.parametrize("end", [b"", bytes(40)])
+@pytest.mark.parametrize("compress", [gzip.compress, zstd.compress])
+def test_decompress_rejects_damaged_archive(compress: type, end: bytes, tmp_path: Path) -> None:
+    (tmp_path / "a").write_bytes(compress(docker_archive(["hello:1"]))[:-20] + end)
 
     with pytest.raises(VerificationError, match="is corrupt"):
         decompress(tmp_path / "a", tmp_path / "plain")

@@ -303,7 +303,7 @@ class MemberJobs:
         """Await a backup and record whether the store accepted it."""
         try:
             taken = await taking
-        except (TransientError, AccessError):
+        except TransientError, AccessError:
             self.uploads = self.uploads.with_attempt(failed=True, now=self._member.setup.clock.now())
             raise
         self.uploads = self.uploads.with_attempt(failed=False, now=self._member.setup.clock.now())

@@ -120,7 +120,7 @@ def find_port_listeners(urls: Collection[str]) -> tuple[ConflictingProcess, ...]
 
     try:
         sockets = psutil.net_connections(kind="tcp")
-    except (psutil.Error, OSError):
+    except psutil.Error, OSError:
         return ()
     listeners = ((one.pid or 0, one.laddr) for one in sockets if one.status == psutil.CONN_LISTEN and one.laddr)
     return tuple(

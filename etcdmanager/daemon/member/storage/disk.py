@@ -101,7 +101,7 @@ class MemberDisk:
         """Return the size of a cluster's database file, or 0 if it cannot be read."""
         try:
             return Path(self._host.local_path(f"{self._layout.data_path(token)}/member/snap/db")).stat().st_size
-        except (OSError, SpecError):  # An adopted etcd's directory may not be named after a valid token.
+        except OSError, SpecError:  # An adopted etcd's directory may not be named after a valid token.
             return 0
 
     def archive(self, token: str) -> str:

@@ -142,7 +142,7 @@ class Executor:
         step = outcome.step
         try:
             self._client.update(path, lambda current: build_handover_patch(current, step.managed_fields), known=known)
-        except (TransientError, ConflictError):
+        except TransientError, ConflictError:
             raise
         except AgentError as error:
             if list_appliers(step.managed_fields):

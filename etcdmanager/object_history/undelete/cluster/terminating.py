@@ -181,7 +181,7 @@ def iter_stored_resources(api: KubeApi, *, is_strict: bool = False) -> Iterator[
     for group, base in versions:
         try:
             entries = api.get(base).get("resources") or ()
-        except (NotFoundError, TransientError):
+        except NotFoundError, TransientError:
             if is_strict and not group.endswith("metrics.k8s.io"):
                 raise
             # An aggregated API that is down is a common cause, and the namespace's conditions report it.

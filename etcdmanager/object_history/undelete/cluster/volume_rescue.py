@@ -160,7 +160,7 @@ class _Ancestry:
         if kind not in self._resources:
             try:
                 self._resources[kind] = self._client.call(lambda api: ApiDiscovery(api).find_preferred_resource(*kind))
-            except (NotFoundError, TransientError):
+            except NotFoundError, TransientError:
                 self._resources[kind] = None
         return self._resources[kind]
 

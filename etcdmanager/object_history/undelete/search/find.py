@@ -242,7 +242,7 @@ class HistorySearch:
 
     def _replay(
         self, result: SearchResult, chosen: Collection[Deletion]
-    ) -> Generator[tuple[CandidateCollector, Sequence[Deletion], KeyState], None, None]:
+    ) -> Generator[tuple[CandidateCollector, Sequence[Deletion], KeyState]]:
         """Yield the deletions of each command with the state before it. One state is advanced through all of them."""
         done = 0
         for run in self._reader.split_at_gaps(chosen):

@@ -9,7 +9,6 @@ import os
 import time
 from collections.abc import Callable, Collection, Mapping
 from datetime import datetime, timedelta
-from typing import TypeVar
 
 from agents.codec.decode import decode
 from agents.diagnostics.diagnosis import NOT_CHECKED, Observed, Problem, Severity, Unknown, try_observe
@@ -33,8 +32,6 @@ from etcdmanager.operations.doctor.view import DataFilesystem, DoctorNodeView, L
 _COMMAND_TIMEOUT = timedelta(seconds=5)
 _STARTED = "ExecMainStartTimestampMonotonic"
 _UNIT_PROPERTIES = f"LoadState,ActiveState,SubState,NRestarts,{_STARTED}"
-Value = TypeVar("Value")
-Mapped = TypeVar("Mapped")
 
 
 def collect_node_view(host: Host, config: ManagerConfig, etcd: str, *, now: Callable[[], datetime]) -> DoctorNodeView:
@@ -70,7 +67,7 @@ def collect_node_view(host: Host, config: ManagerConfig, etcd: str, *, now: Call
     )
 
 
-def _map_observed(observed: Observed[Value], function: Callable[[Value], Mapped]) -> Observed[Mapped]:
+def _map_observed[Value, Mapped](observed: Observed[Value], function: Callable[[Value], Mapped]) -> Observed[Mapped]:
     """Apply a function to an observed value.
 
     An `Unknown` input gives an `Unknown` without a reason, so that each failure is reported only once.

@@ -13,7 +13,7 @@ from dataclasses import replace
 from datetime import datetime, timedelta
 
 from agents.codec.documents import as_mapping, as_str, load_json
-from agents.diagnostics.diagnosis import NOT_CHECKED, TIMED_OUT, Observed, Unknown, Value, try_observe, value_or_none
+from agents.diagnostics.diagnosis import NOT_CHECKED, TIMED_OUT, Observed, Unknown, try_observe, value_or_none
 from agents.errors import AccessError, AgentError, NotFoundError, VerificationError, none_on_error
 from agents.stores.protocol import STORE_FULL, STORE_READ_ONLY, Store
 from agents.values.backup_layout import CONTROL, CREATED_KEY, DOCTOR_DIR, LOCK_KEY, STATUS_KEY
@@ -122,7 +122,7 @@ class _RequestTimer:
         self._longest_seconds = 0.0
         self._started_at: float | None = None
 
-    def measure(self, request: Callable[[], Value]) -> Value:
+    def measure[Value](self, request: Callable[[], Value]) -> Value:
         """Run a request. A failed one does not count, because its time was spent on retries."""
         self._started_at = time.monotonic()
         try:

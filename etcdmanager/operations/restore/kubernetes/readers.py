@@ -5,7 +5,6 @@ After a restore, the same sources show which of the returned objects have been d
 
 from __future__ import annotations
 
-import os.path
 import time
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
@@ -13,10 +12,11 @@ from contextlib import AbstractContextManager, suppress
 from dataclasses import dataclass
 from datetime import timedelta
 from pathlib import Path
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from agents.errors import AccessError, AgentError, DeadlineError, NotFoundError, RefusedError
 from agents.kube.options import list_unattended_logins
+from agents.values.prefixes import find_common_prefix
 from etcdmanager.object_history.apiserver.at_rest_keys import find_encryption_configs
 from etcdmanager.object_history.objects.metadata import read_metadata
 from etcdmanager.object_history.objects.names import REGISTRY, ObjectKey, parse_object_key
@@ -75,7 +75,6 @@ _REQUEST_TIMEOUT = timedelta(seconds=5)
 DECRYPTION_TIMEOUT = timedelta(seconds=20)
 #: Neither large objects nor the data of Secrets leave the API server. The second type is for the discovery documents.
 _ONLY_METADATA = "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1, application/json"
-_Result = TypeVar("_Result")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -116,7 +115,7 @@ class LiveReader:
         errors: list[AgentError] = []
         try:
             inventory = read_local_etcd(self._target, kinds, self._cipher, scopes)
-        except (NotFoundError, AccessError):
+        except NotFoundError, AccessError:
             pass
         except AgentError as error:
             errors.append(error)
@@ -149,9 +148,9 @@ class LiveReader:
 
         return self._query_api(identity, _REQUEST_TIMEOUT, read)
 
-    def _query_api(
-        self, identity: ClusterIdentity, timeout: timedelta, query: Callable[[KubeApi, str, str], _Result]
-    ) -> _Result:
+    def _query_api[Result](
+        self, identity: ClusterIdentity, timeout: timedelta, query: Callable[[KubeApi, str, str], Result]
+    ) -> Result:
         """Call `query` with a client, the cluster's UID and the context's name, for the first login that works."""
         from agents.kube.api import KubeApi
 
@@ -242,7 +241,7 @@ def find_deleted_in_etcd(
     """Read one range for each resource. An object that cannot be decrypted counts as intact if it exists."""
     deleted: list[str] = []
     for objects in _group_by_resource(keys):
-        prefix = os.path.commonprefix(list(objects)) or b""  # noqa: RUF071 - keys are not paths
+        prefix = find_common_prefix(objects)
         stored = (one for one in read_prefix(prefix) if one.key in objects)
         deleted += _describe(objects, {one.key: _is_terminating(one, cipher) for one in stored})
     return DeletedAgain(objects=tuple(deleted))

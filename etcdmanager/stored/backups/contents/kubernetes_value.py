@@ -14,14 +14,13 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from enum import Enum
-from typing import Any, TypeVar
+from typing import Any
 
 from agents.codec.documents import parse_json
 from etcdmanager.stored.backups.contents.cbor import convert_to_json, is_cbor
 
 _ENVELOPE = b"k8s\0"
 _ENCRYPTED = b"k8s:enc:"
-_Field = TypeVar("_Field", bytes, int)
 
 
 class ValueEncoding(Enum):
@@ -90,7 +89,7 @@ def read_kubelet_version(node: bytes) -> str:
     return _decode_truncated(read_object_field(node, 3, 7, 7, default=b""))
 
 
-def read_object_field(value: bytes, *path: int, default: _Field) -> _Field:
+def read_object_field[Field: (bytes, int)](value: bytes, *path: int, default: Field) -> Field:
     """Return a field of an object that is stored as protobuf, or `default` if it has no such field of that type.
 
     `path` has the field numbers in the type's generated.proto in k8s.io/api.
@@ -117,7 +116,7 @@ def list_protobuf_fields(message: bytes, number: int) -> list[Any]:
 def _try_parse_json(text: str) -> object:
     try:
         return parse_json(text) if text.lstrip().startswith("{") else None
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return None
 
 

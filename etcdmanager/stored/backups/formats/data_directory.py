@@ -64,7 +64,7 @@ class DataDirectory:
         try:
             with self.database.open("rb") as file:
                 return read_metadata(file).storage_version
-        except (OSError, VerificationError):
+        except OSError, VerificationError:
             return ""
 
     def read_meta_pages(self) -> bytes:

@@ -20,6 +20,7 @@ import zipfile
 import zlib
 from collections import deque
 from collections.abc import Generator, Iterable, Iterator
+from compression import zstd
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
@@ -48,12 +49,13 @@ _MAX_ENTRIES = 200_000
 #: When an archive is unpacked, each file that cannot be etcd data is truncated to this size, which is enough to
 #: identify its format.
 _STUB_BYTES = 512
-#: External decompressors for the formats that Python 3.11 has no module for.
+#: External decompressors for the formats that Python has no module for.
 _PROGRAMS = {
-    FileFormat.ZSTD: ("zstd", "-dc", "--long=31"),
     FileFormat.LZ4: ("lz4", "-dc"),
     FileFormat.COMPRESS: ("gzip", "-dc"),
 }
+#: The default rejects the files of `zstd --long=31`.
+_ZSTD_OPTIONS: dict[int, int] = {zstd.DecompressionParameter.window_log_max: 31}
 _CONTENTS = frozenset({FileFormat.DATABASE, FileFormat.TAR, FileFormat.ZIP, FileFormat.OTHER})
 
 
@@ -202,6 +204,9 @@ def _decode_one_layer(content: DetectedStream, name: str, keys: KeySource) -> Ge
         case FileFormat.XZ:
             with lzma.LZMAFile(_as_file(content.pieces)) as file:
                 yield from _read_decoded("xz", file)
+        case FileFormat.ZSTD:
+            with zstd.ZstdFile(_as_file(content.pieces), options=_ZSTD_OPTIONS) as unpacked:
+                yield from _read_decoded("zstd", unpacked)
         case FileFormat.ZLIB:
             yield from _inflate_zlib(content.pieces)
         case FileFormat.LZW:
@@ -263,7 +268,7 @@ def _translate_decoder_errors(kind: str) -> Iterator[None]:
         yield
     except EOFError as error:
         raise VerificationError(f"the {kind} data is truncated", code="archive-damaged") from error
-    except (OSError, zlib.error, lzma.LZMAError, tarfile.TarError, zipfile.BadZipFile) as error:
+    except (OSError, zlib.error, lzma.LZMAError, zstd.ZstdError, tarfile.TarError, zipfile.BadZipFile) as error:
         # gzip and bz2 report corrupt data as an OSError without an errno. An OSError with an errno is a disk error.
         if isinstance(error, OSError) and error.errno:
             raise

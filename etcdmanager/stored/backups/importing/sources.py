@@ -391,7 +391,7 @@ def _may_be_source(path: Path) -> bool:
                 else unpacking.iter_zip_entries(file, name=str(path))
             )
             return any(unpacking.sniff_format(entry.pieces).format is not FileFormat.OTHER for entry in entries)
-    except (AgentError, OSError):
+    except AgentError, OSError:
         return True
 
 

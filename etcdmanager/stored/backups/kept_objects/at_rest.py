@@ -84,7 +84,7 @@ class _Key:
             cipher = ciphers.Cipher(ciphers.algorithms.AES(self.secret), ciphers.modes.CBC(data[:_BLOCK_BYTES]))
             unpadder = padding.PKCS7(_BLOCK_BYTES * 8).unpadder()
             plain = unpadder.update(cipher.decryptor().update(data[_BLOCK_BYTES:])) + unpadder.finalize()
-        except (InvalidTag, ValueError):
+        except InvalidTag, ValueError:
             return None
         return plain if plain.startswith(_OBJECT_PREFIXES) else None
 

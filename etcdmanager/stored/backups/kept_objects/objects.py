@@ -274,7 +274,7 @@ def _decode(one: KubeObject) -> _Decoded:
         return decoded
     try:
         _parse(one.kind, plain, decoded)
-    except (ValueError, RecursionError, AttributeError, KeyError, TypeError):
+    except ValueError, RecursionError, AttributeError, KeyError, TypeError:
         return _Decoded(header=unread._replace(is_corrupt=True), is_encrypted=decoded.is_encrypted)
     return decoded
 

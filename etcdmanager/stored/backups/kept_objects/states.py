@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field
 from datetime import datetime
 from functools import cached_property
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from etcdmanager.stored.backups.kept_objects.lifting import KeptProtection
 from etcdmanager.stored.backups.kept_objects.objects import KubeObject, Objects
@@ -15,7 +15,6 @@ from etcdmanager.stored.backups.kubernetes.kinds import Kind
 
 #: The objects of a cluster at one time. Every kind has an entry.
 State = Mapping[Kind, Objects]
-_Value = TypeVar("_Value")
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
@@ -37,11 +36,11 @@ class States:
     protections: list[KeptProtection] = field(default_factory=list)
     _derived: dict[object, Any] = field(default_factory=dict)
 
-    def derive(self, compute: Callable[[States], _Value]) -> _Value:
+    def derive[Value](self, compute: Callable[[States], Value]) -> Value:
         """Return the result of a function of the backup and the latest state, which is computed only once."""
         if compute not in self._derived:
             self._derived[compute] = compute(self)
-        return cast("_Value", self._derived[compute])
+        return cast("Value", self._derived[compute])
 
     def select_latest(self, kind: Kind) -> Objects:
         """Return the latest objects, except those whose namespace or type the backup lacks.

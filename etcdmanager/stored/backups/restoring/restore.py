@@ -158,7 +158,7 @@ async def prepare_restore(
         ) from error
     finally:
         stop.set()
-        await asyncio.shield(asyncio.to_thread(shutil.rmtree, work, ignore_errors=True))
+        await asyncio.shield(asyncio.to_thread(lambda: shutil.rmtree(work, ignore_errors=True)))
     bumped = bool(order.bump_revision) and tool.can_bump_revision
     return PreparedRestore(
         revision=restored.revision,

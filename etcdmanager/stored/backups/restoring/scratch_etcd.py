@@ -242,7 +242,7 @@ async def _wait_until_ready(client: EtcdClient, process: asyncio.subprocess.Proc
             raise _explain_failed_start(_read_exit_reason(log_path))
         try:
             await client.count(deadline=timedelta(seconds=10))
-        except (TransientError, DeadlineError):
+        except TransientError, DeadlineError:
             await asyncio.sleep(_POLL_INTERVAL.total_seconds())
         else:
             return

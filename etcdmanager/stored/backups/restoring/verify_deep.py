@@ -178,7 +178,7 @@ async def read_live_counts(client: EtcdClient, revision: int) -> LiveClusterKeyC
     status = await client.status(deadline=_STATUS_TIMEOUT)
     try:
         counts = await count_keys_by_resource(client, revision=revision)
-    except (NotFoundError, TransientError):
+    except NotFoundError, TransientError:
         return LiveClusterKeyCounts(
             cluster_id=status.cluster_id, at_revision=0, counts=await count_keys_by_resource(client)
         )

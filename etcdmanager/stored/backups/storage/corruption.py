@@ -11,13 +11,11 @@ from __future__ import annotations
 import logging
 import time
 from collections.abc import Callable
-from typing import TypeVar
 
 from agents.errors import NotFoundError, VerificationError
 
 log = logging.getLogger(__name__)
 
-_Result = TypeVar("_Result")
 #: Longer than a command needs to fall back. A manager must forget eventually, because the backup may be repaired.
 _REMEMBER_SECONDS = 3600
 
@@ -72,7 +70,7 @@ class CorruptionLog:
             self._warn(message)
 
 
-def retry_without_corrupt_backups(choose_and_read: Callable[[], _Result]) -> _Result:
+def retry_without_corrupt_backups[Result](choose_and_read: Callable[[], Result]) -> Result:
     """Call a function that chooses a backup and reads it, again after each backup that turns out to be corrupt.
 
     Raises:

@@ -109,7 +109,7 @@ def read_data_version(backups: BackupStore, name: str) -> DataVersion | None:
         if manifest is not None and manifest.server_version:
             return parse_data_version(manifest.server_version, manifest.storage_version)
         return parse_data_version(backups.read_meta(name).etcd_version)
-    except (AccessError, NotFoundError, SpecError, VerificationError):
+    except AccessError, NotFoundError, SpecError, VerificationError:
         return None
 
 

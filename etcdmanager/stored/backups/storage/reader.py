@@ -10,7 +10,6 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
-from typing import TypeVar
 
 from agents.errors import AccessError, AgentError, NotFoundError, SpecError, TransientError, VerificationError
 from agents.stores.concurrent import map_requests
@@ -59,7 +58,6 @@ from etcdmanager.stored.control.rollback_record import ROLLBACK_PATH, Rollback, 
 
 log = logging.getLogger(__name__)
 
-_Result = TypeVar("_Result")
 
 #: If the local clock is behind the store's clock by at least this much, the store's time is used. The margin keeps
 #: rounded modification times and small offsets from changing any timestamp.
@@ -225,7 +223,7 @@ class BackupReader:
                 f"the metadata of backup {name} is corrupt: {error}", code="backup-meta-damaged", hint=hint
             ) from error
 
-    def read_or_record_corruption(self, name: str, read: Callable[[], _Result]) -> _Result:
+    def read_or_record_corruption[Result](self, name: str, read: Callable[[], Result]) -> Result:
         """Call a function that reads and checks a backup, and record the backup as corrupt if it fails twice.
 
         One failure is not proof, because the data may have been damaged on its way from the store.
@@ -297,7 +295,7 @@ class BackupReader:
         key = f"{require_valid_name(name)}/{MANIFEST}"
         try:
             return BackupInspection(manifest=parse_manifest(self.store.read(key), where=f"{self.url}/{key}"))
-        except (NotFoundError, SpecError):
+        except NotFoundError, SpecError:
             return BackupInspection()
         except AccessError as error:
             self._handle_unreadable_object(key, error)
@@ -329,7 +327,7 @@ class BackupReader:
                     require_readable(self.store, key)
             except VerificationError as error:
                 return AccessError(str(error), code=error.code, hint=error.hint)
-            except (NotFoundError, SpecError):  # Missing and empty objects are reported by listing and verification.
+            except NotFoundError, SpecError:  # Missing and empty objects are reported by listing and verification.
                 continue
             except AccessError as error:
                 self._handle_unreadable_object(key, error)

@@ -12,7 +12,6 @@ from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from functools import partial
 from heapq import merge
-from typing import TypeVar
 
 from agents.codec.decode import decode
 from agents.codec.documents import load_json
@@ -40,7 +39,6 @@ from etcdmanager.stored.deltas.store import DeltaStore, ListedDelta
 
 #: Limits a listing to about a second of CPU time. A store holds a week of deltas, which can be gigabytes.
 _MAX_READ_BYTES = 8 << 20
-_Document = TypeVar("_Document")
 
 
 def read_periods(
@@ -152,10 +150,10 @@ def _check_bases(
     return {full: error for full, error in zip(wanted, errors, strict=True) if error is not None}
 
 
-def _read_document(store: Store, key: str, kind: type[_Document]) -> _Document | None:
+def _read_document[Document](store: Store, key: str, kind: type[Document]) -> Document | None:
     try:
         return decode(kind, load_json(store.child(CONTROL).read(key), where=key), where=key).value
-    except (AccessError, NotFoundError, SpecError):
+    except AccessError, NotFoundError, SpecError:
         return None
 
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from dataclasses import replace
 from datetime import datetime, timedelta
-from typing import TypeVar
 
 import pytest
 from hypothesis import HealthCheck, event, given, settings
@@ -40,7 +39,6 @@ from tests.support.examples import examples
 
 pytestmark = pytest.mark.extended
 
-Value = TypeVar("Value")
 
 many = settings(max_examples=examples(400), deadline=None, suppress_health_check=[HealthCheck.too_slow])
 VERSIONS = ("3.4.23", "3.5.1", "3.5.16", "3.5.30", "3.6.3", "3.6.12", "3.7.0")
@@ -50,7 +48,7 @@ versions = st.sampled_from([Version.parse(text) for text in VERSIONS])
 IDS = ("etcd-a", "etcd-b", "etcd-c")
 
 
-def mostly(usual: Value, *others: Value) -> st.SearchStrategy[Value]:
+def mostly[Value](usual: Value, *others: Value) -> st.SearchStrategy[Value]:
     """Return a strategy that yields `usual` 39 times out of 40, and otherwise one of `others`."""
     return st.integers(0, 39).flatmap(lambda n: st.sampled_from(others) if n == 0 else st.just(usual))
 

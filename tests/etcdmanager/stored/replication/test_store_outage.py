@@ -25,7 +25,7 @@ def list_spooled_backups(group: ManagerGroup) -> list[str]:
     """Return the names of the backups in the first member's spool, according to its status file."""
     try:
         details = json.loads((group.directory / f"{group.names[0]}.status.json").read_bytes())["details"]
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return []
     return [backup["name"] for backup in (details.get("spool") or {}).get("backups", [])]
 

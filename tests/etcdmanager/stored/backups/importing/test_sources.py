@@ -157,17 +157,26 @@ def test_snapshot_format_is_detected_by_content_without_leaving_scratch_files(tm
 
 
 @pytest.mark.skipif(not shutil.which("zstd"), reason="zstd is not installed")
-def test_zstd_archive_is_decompressed_with_installed_binary(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("command", ["zstd -c", "zstd -c --long=31", "pzstd -c"])
+def test_zstd_archive_is_decompressed_without_a_program(
+    command: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     content = build_tar({"snapshot.db": SNAPSHOT_BYTES, "noise": random.Random(1).randbytes(3 << 20)})
-    packed = subprocess.run(["zstd", "-c"], input=content, capture_output=True, check=True).stdout
+    packed = subprocess.run(command.split(), input=content, capture_output=True, check=True).stdout
     write_files(tmp_path, {"whole/a.tar.zst": packed, "cut": packed[:-9]})
+    monkeypatch.setenv("PATH", str(tmp_path))
 
     assert count_snapshot_keys(tmp_path / "whole", tmp_path) == KEYS
-    with pytest.raises(VerificationError, match="zstd data is corrupt"):
+    with pytest.raises(VerificationError, match="zstd data is truncated"):
         count_snapshot_keys(tmp_path / "cut", tmp_path)
+
+
+def test_missing_decompressor_is_named(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    write_files(tmp_path, {"a.db.lz4": b"\x04\x22\x4d\x18" + bytes(64)})
     monkeypatch.setenv("PATH", str(tmp_path))
-    with pytest.raises(AgentError, match="zstd is not installed"):
-        count_snapshot_keys(tmp_path / "whole", tmp_path)
+
+    with pytest.raises(AgentError, match="lz4 is not installed"):
+        count_snapshot_keys(tmp_path / "a.db.lz4", tmp_path)
 
 
 @pytest.mark.parametrize("word", UNUSABLE)
