@@ -14,6 +14,7 @@ from pathlib import Path
 
 from agents.clock import Clock
 from agents.errors import DeadlineError, SpecError, TransientError
+from agents.host import strict_paths
 from agents.host.distribution import Distribution, get_release
 from agents.host.protocol import Host
 from agents.waiting import delays_within, retry
@@ -125,7 +126,7 @@ def build_exec_command(argv: Sequence[str], environment: Mapping[str, str]) -> t
     """
     program = environment.get("NODE_AGENTS_EXECUTABLE") or argv[0]
     path = Path(program).resolve()
-    if not path.is_file() or not os.access(path, os.X_OK):
+    if not strict_paths.is_file(path) or not os.access(path, os.X_OK):
         raise SpecError(
             f"cannot create the systemd unit: {path} is not an executable file", hint="run nodeup by its full path"
         )

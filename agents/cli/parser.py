@@ -56,7 +56,8 @@ class Parser(argparse.ArgumentParser):
     leaves_unknown = False
 
     def __init__(self, **options: Any) -> None:
-        options["allow_abbrev"] = False
+        # argparse would color its text on a terminal, even for completion scripts, manual pages and --no-color.
+        options.update(allow_abbrev=False, color=False)
         super().__init__(**options)
 
     def _parse_known_args(

@@ -23,6 +23,7 @@ from pathlib import Path
 from typing import IO
 
 from agents.errors import RefusedError
+from agents.host import strict_paths
 from agents.host.os_errors import translate_os_errors
 
 #: FICLONE = _IOW(0x94, 9, int) from linux/fs.h. This ioctl shares the blocks of another file (btrfs, xfs).
@@ -71,7 +72,7 @@ def make_directories(path: Path, *, mode: int = 0o755) -> None:
 
     Existing directories are not changed.
     """
-    if path.is_dir():
+    if strict_paths.is_dir(path):
         return
     make_directories(path.parent, mode=mode)
     try:
@@ -79,7 +80,7 @@ def make_directories(path: Path, *, mode: int = 0o755) -> None:
         # corrects the mode, so the directory must never be more permissive than `mode`.
         path.mkdir(mode)
     except FileExistsError:
-        if not path.is_dir():
+        if not strict_paths.is_dir(path):
             raise
         return
     path.chmod(mode)

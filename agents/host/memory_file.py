@@ -8,6 +8,8 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import IO
 
+from agents.host import strict_paths
+
 _DESCRIPTORS = Path("/proc/self/fd")
 _SHARED_MEMORY = "/dev/shm"  # noqa: S108 - the file is private
 
@@ -20,7 +22,7 @@ def create_memory_file(content: bytes) -> Iterator[str]:
     temporary file that is deleted when the block ends. macOS' /dev/fd is no alternative: its files share one offset,
     and OpenSSL opens a file twice.
     """
-    is_named = not _DESCRIPTORS.is_dir()
+    is_named = not strict_paths.is_dir(_DESCRIPTORS)
     with _open_private_file(is_named=is_named) as file:
         file.write(content)
         file.flush()

@@ -17,6 +17,7 @@ from datetime import timedelta
 from pathlib import Path
 
 from agents.errors import NotFoundError, RefusedError, SpecError
+from agents.host import strict_paths
 from agents.host.local import LocalHost, resolve_group_id, resolve_user_id
 from agents.host.protocol import CommandResult, FileStat
 
@@ -148,7 +149,7 @@ class RootedHost:
                 resolved = resolved[:-1]
                 continue
             candidate = self._root.joinpath(*resolved, part)
-            if not candidate.is_symlink() or not (pending or follow_last):
+            if not strict_paths.is_symlink(candidate) or not (pending or follow_last):
                 resolved.append(part)
                 continue
             links += 1

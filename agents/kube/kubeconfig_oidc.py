@@ -13,6 +13,7 @@ from urllib.parse import quote_plus, urlencode
 
 from agents.codec.documents import as_mapping, dump_yaml, parse_json
 from agents.errors import AccessError, AgentError, SpecError, TransientError
+from agents.host import strict_paths
 from agents.host.atomic import durable_write
 from agents.host.protocol import Host
 from agents.kube.kubeconfig_merge import Entry, read_document
@@ -113,7 +114,7 @@ def _save_tokens(host: Host, user: Entry, tokens: dict[str, str]) -> None:
         entry = next(entry for entry in document["users"] if entry["name"] == user.name)
         entry["user"]["auth-provider"]["config"].update(tokens)
         path = Path(user.path).resolve()
-        if not path.is_file():
+        if not strict_paths.is_file(path):
             raise SpecError("it is not a regular file")
         status = path.stat()
         durable_write(path, [dump_yaml(document).encode()], mode=status.st_mode & 0o777, uid=status.st_uid)

@@ -41,6 +41,7 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 from agents.errors import AccessError, AgentError, ConflictError, NotFoundError, SpecError, TransientError
+from agents.host import strict_paths
 from agents.host.atomic import make_directories, sync_directory, write_all
 from agents.host.locks import lock_directory
 from agents.host.mount_table import find_boot_mounts_above, is_mounted
@@ -145,7 +146,7 @@ class LocalStore:
             raise ConflictError(f"{self.url}/{key} was deleted since it was read", code="store-conflict")
 
         def require_unchanged() -> None:
-            if not path.is_file() or _compute_version(path.read_bytes()) != version:
+            if not strict_paths.is_file(path) or _compute_version(path.read_bytes()) != version:
                 raise ConflictError(f"{self.url}/{key} was changed since it was read", code="store-conflict")
 
         try:
@@ -169,7 +170,7 @@ class LocalStore:
     def exists(self, key: str) -> bool:
         """Return True if the blob exists."""
         with self._translate_errors(key):
-            return self._get_blob_path(key).is_file()
+            return strict_paths.is_file(self._get_blob_path(key))
 
     def list_directories(self) -> tuple[str, ...]:
         """Return the sorted names of the directories at the top of the store, including empty ones."""
@@ -189,7 +190,7 @@ class LocalStore:
         """Delete a blob if it exists. Directories that become empty are not removed."""
         path = self._get_blob_path(key)
         with self._translate_errors(key):
-            if not path.parent.is_dir():
+            if not strict_paths.is_dir(path.parent):
                 return
             with lock_directory(path.parent, within=LOCK_TIMEOUT), suppress(FileNotFoundError, IsADirectoryError):
                 _remove_spare(path)
@@ -267,7 +268,7 @@ class LocalStore:
         for directory, _, names in os.walk(top, onerror=_raise_unless_missing):
             for name in names:
                 path = Path(directory, name)
-                if name.startswith(PARTIAL_PREFIX) or not path.is_file():
+                if name.startswith(PARTIAL_PREFIX) or not strict_paths.is_file(path):
                     continue
                 with suppress(FileNotFoundError):
                     status = path.stat()
@@ -369,8 +370,8 @@ def replace_using_spare(path: Path, content: bytes) -> bool:
     """
     spare = _get_spare_path(path)
     swap = _get_swap_path(path)
-    if swap.exists():  # A power failure interrupted the last swap of the blob and its spare file.
-        if spare.exists():
+    if strict_paths.exists(swap):  # A power failure interrupted the last swap of the blob and its spare file.
+        if strict_paths.exists(spare):
             swap.unlink()
         else:
             swap.rename(spare)

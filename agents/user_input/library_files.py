@@ -7,6 +7,7 @@ from collections.abc import Mapping
 from pathlib import Path
 
 from agents.errors import SpecError
+from agents.host import strict_paths
 from agents.host.user_files import read_user_file
 
 _VARIABLES = (
@@ -28,7 +29,7 @@ def refuse_oversized_file(path: str, *, where: str) -> None:
     """Raise SpecError if a file is too large or endless. The library reports any other problem."""
     try:
         # Reading a pipe would leave nothing for the library.
-        if path and not Path(path).is_fifo():
+        if path and not strict_paths.is_fifo(Path(path)):
             read_user_file(Path(path))
     except OSError as error:
         if error.errno == errno.EMSGSIZE:

@@ -10,6 +10,7 @@ import os
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 
+from agents.host import strict_paths
 from agents.user_input.home import expand_home, expand_path_variables
 from etcdmanager.config.identity import LOCK_NAME
 from etcdmanager.config.variables import variable_for_flag
@@ -68,6 +69,6 @@ def _find_literal_path(text: str) -> str:
 def _is_in_use(path: Path) -> bool:
     """Return True for a file, or a directory with content. A manager that failed to start has left only its lock."""
     try:
-        return path.is_file() or bool(set(os.listdir(path)) - {LOCK_NAME})  # noqa: PTH208
+        return strict_paths.is_file(path) or bool(set(os.listdir(path)) - {LOCK_NAME})  # noqa: PTH208
     except OSError:
         return False

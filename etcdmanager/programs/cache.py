@@ -16,6 +16,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from agents.errors import AccessError, SpecError, TransientError
+from agents.host import strict_paths
 from agents.host.local import LocalHost
 from agents.host.os_errors import convert_os_error
 from etcdmanager.etcd.binaries import PLATFORM, find_trust_problem, get_current_user
@@ -70,7 +71,7 @@ class ProgramCache:
     def find_etcd_tool(self, tool: str, version: str) -> str | None:
         """Return the command that runs etcdutl or etcdctl from the cache or PATH, or None if neither has it."""
         etcd = self.list_binaries(ETCD).get(version)
-        if etcd is not None and etcd.with_name(tool).exists():
+        if etcd is not None and strict_paths.exists(etcd.with_name(tool)):
             return str(etcd.with_name(tool))
         return tool if shutil.which(tool, path=self.environment.get("PATH")) else None
 

@@ -14,6 +14,7 @@ from urllib.parse import urlsplit
 
 from agents.cli.progress import StepReporter
 from agents.errors import AccessError, AgentError, NotFoundError, SpecError, TransientError, VerificationError
+from agents.host import strict_paths
 from agents.host.archives import open_tar, translate_archive_errors
 from agents.net.http import HttpClient, StatusError, make_connection_error
 from agents.net.proxies import ProxySettings
@@ -126,9 +127,9 @@ def _unpack_etcd(archive: Path, release: Release) -> list[Path]:
     problem = f"{archive.name} is not an etcd release"
     with translate_archive_errors(problem, code=_CODE):
         (_unpack_tar if release.is_for_linux else _unpack_zip)(archive, targets)
-    if not archive.with_name(ETCD).exists():
+    if not strict_paths.exists(archive.with_name(ETCD)):
         raise VerificationError(f"{problem}: it has no {release.archive_directory}/{ETCD}", code=_CODE)
-    return [target for target in targets.values() if target.exists()]
+    return [target for target in targets.values() if strict_paths.exists(target)]
 
 
 def _unpack_tar(archive: Path, targets: Mapping[str, Path]) -> None:

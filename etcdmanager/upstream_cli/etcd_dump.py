@@ -12,6 +12,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 from agents.errors import AgentError
+from agents.host import strict_paths
 from agents.host.atomic import create_private_file
 from etcdmanager.operations.backup_queries.open_backup import BackupAccess, open_full_backup
 from etcdmanager.operations.target.lookup import find_target
@@ -45,7 +46,9 @@ def _dump_backup(values: Mapping[str, str]) -> None:
 
 def _is_file_of_backup(out: Path, backup: Path) -> bool:
     """Return whether `out` is one of the files of a local backup, under any name."""
-    return out.exists() and any(file.exists() and out.samefile(file) for file in backup.glob("*"))
+    return strict_paths.exists(out) and any(
+        strict_paths.exists(file) and out.samefile(file) for file in backup.glob("*")
+    )
 
 
 if __name__ == "__main__":

@@ -19,6 +19,7 @@ from typing import IO
 
 from agents.codec.documents import try_parse_json_object
 from agents.errors import VerificationError, none_on_error
+from agents.host import strict_paths
 from agents.host.archives import open_tar, translate_archive_errors
 from agents.host.os_errors import convert_os_error
 
@@ -71,7 +72,7 @@ def unpack(archive: Path, directory: Path) -> tuple[UnpackedFile, ...]:
 def _delete_stale_temporaries(directory: Path) -> None:
     """Delete temporary directories left by processes that were killed while unpacking the same archive."""
     for stale in directory.parent.glob(f".{glob.escape(directory.name)}.*.tmp"):
-        if not Path("/proc", stale.name.split(".")[-2]).exists():
+        if not strict_paths.exists(Path("/proc", stale.name.split(".")[-2])):
             shutil.rmtree(stale, ignore_errors=True)
 
 
@@ -79,7 +80,7 @@ def read_unpacked_members(directory: Path) -> tuple[UnpackedFile, ...] | None:
     """Return the members of an unpacked archive, or None if the directory is missing or incomplete."""
     digests = _read_listing(directory / MANIFEST)
     # The sizes file is absent if an older nodeup version unpacked the archive.
-    sizes = _read_listing(directory / SIZES) if (directory / SIZES).exists() else {}
+    sizes = _read_listing(directory / SIZES) if strict_paths.exists(directory / SIZES) else {}
     if digests is None or sizes is None:
         return None
     if not all(_has_expected_size(directory / path, sizes.get(path)) for path in digests):
@@ -142,7 +143,7 @@ def _read_listing(path: Path) -> dict[str, object] | None:
 
 
 def _has_expected_size(file: Path, size: object) -> bool:
-    return file.is_file() and size in {None, file.stat().st_size}
+    return strict_paths.is_file(file) and size in {None, file.stat().st_size}
 
 
 def _build_members(directory: Path, digests: dict[str, str]) -> tuple[UnpackedFile, ...]:

@@ -16,6 +16,7 @@ from pathlib import Path
 from uuid import uuid4
 
 from agents.errors import AgentError, NotFoundError, TransientError, VerificationError, none_on_error
+from agents.host import strict_paths
 from agents.host.containerd import read_containerd_socket
 from agents.host.os_errors import translate_os_errors
 from agents.host.protocol import Host
@@ -123,7 +124,7 @@ def _find_snapshotter(host: Host, aliases: Sequence[str]) -> str:
 def _copy_file(root: Path, path: str, target: Path) -> Path:
     # An absolute symlink must be resolved inside the image.
     source = Path(RootedHost(root).local_path(path))
-    if not source.is_file():
+    if not strict_paths.is_file(source):
         raise NotFoundError(f"file not found in the image: {path}")
     copy = shutil.copyfile(source, target / Path(path).name)
     copy.chmod(0o755)

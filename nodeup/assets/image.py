@@ -27,6 +27,7 @@ from typing import IO
 
 from agents.codec.documents import parse_json
 from agents.errors import NotFoundError, VerificationError
+from agents.host import strict_paths
 from agents.host.archives import open_tar, translate_archive_errors
 from agents.host.os_errors import translate_os_errors
 from nodeup.assets.archive import validate_member_path
@@ -241,7 +242,7 @@ def _build_tar_entries(
 
 def _download_blob(registry: RegistryClient, blob: BlobDescriptor, directory: Path) -> Path:
     file = directory / blob.digest.removeprefix("sha256:")
-    if not file.is_file():
+    if not strict_paths.is_file(file):
         part = directory / f".{file.name}.part"
         with part.open("wb") as output:
             registry.download(blob, output)

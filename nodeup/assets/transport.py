@@ -20,6 +20,7 @@ from pathlib import Path
 
 from agents.clock import Clock, SystemClock
 from agents.errors import AccessError, AgentError, NotFoundError, RefusedError, SpecError, TransientError
+from agents.host import strict_paths
 from agents.net.http import HttpClient, Response, StatusError
 from agents.net.proxies import ProxySettings
 from agents.waiting import delays_within, retry
@@ -173,7 +174,7 @@ def send_despite_dns_gap[T](
     return retry(
         send,
         on=OSError,
-        is_final=lambda error: not (_is_temporary_lookup_failure(error) and resolved_directory.exists()),
+        is_final=lambda error: not (_is_temporary_lookup_failure(error) and strict_paths.exists(resolved_directory)),
         delays=_delays_from_first_failure(clock),
         sleep=clock.sleep,
     )

@@ -18,6 +18,7 @@ from pathlib import Path
 from typing import BinaryIO
 
 from agents.errors import NotFoundError, VerificationError
+from agents.host import strict_paths
 from agents.host.atomic import durable_write
 from agents.host.os_errors import translate_os_errors
 from agents.pki.signatures import MAX_SIGNATURE_BYTES, SIGNATURE_SUFFIX, PublicKey, SigningKey
@@ -99,7 +100,7 @@ def verify_signature(bundle: Path, key: PublicKey) -> str:
     """
     path = get_signature_path(bundle)
     with translate_os_errors("read", str(bundle)), bundle.open("rb") as file:
-        if not path.exists():
+        if not strict_paths.exists(path):
             raise VerificationError(
                 f"cannot verify the signature of {bundle}: {path} does not exist",
                 code="signature-missing",
@@ -189,7 +190,7 @@ def _discard_content(_entry: BundleEntry, chunks: Iterator[bytes]) -> None:
 @contextmanager
 def _open_bundle(path: Path) -> Iterator[BinaryIO]:
     with translate_os_errors("read", str(path)):
-        if not path.exists():
+        if not strict_paths.exists(path):
             raise NotFoundError(f"bundle {path} does not exist")
         file = path.open("rb")
     with file:

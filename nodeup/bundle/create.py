@@ -16,6 +16,7 @@ from pathlib import Path
 
 from agents.codec.documents import load_yaml
 from agents.errors import SpecError
+from agents.host import strict_paths
 from agents.host.os_errors import translate_os_errors
 from agents.values.sizes import format_size
 from nodeup.assets.download import Downloader, build_cache_file_name, create_hasher, format_digest
@@ -220,7 +221,7 @@ def _download_assets(rows: Sequence[InventoryAsset], means: BundleDependencies) 
             raise SpecError(f"cannot use asset {row.urls[0]}: it has no SHA-256 or other hash in the node's asset list")
         name = build_cache_file_name(row.urls, digest)
         file = means.cache / name
-        if not file.is_file() or not _has_digest(file, digest):
+        if not strict_paths.is_file(file) or not _has_digest(file, digest):
             means.say(f"downloading {row.name} from {row.urls[0]}")
             downloader.fetch(name, row.urls, digest)
         return _asset_path(row), file

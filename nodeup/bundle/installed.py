@@ -16,6 +16,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from agents.errors import AgentError, NotFoundError, SpecError, TransientError, none_on_error
+from agents.host import strict_paths
 from agents.host.atomic import durable_write, make_directories
 from agents.host.os_errors import translate_os_errors
 from agents.host.protocol import FileKind, Host
@@ -220,7 +221,7 @@ def _file_mode(entry: BundleEntry, host_path: str) -> int:
 
 def _check_free_space(size_bytes: int, host: Host, cache: str) -> None:
     directory = Path(host.local_path(cache))
-    while not directory.exists():
+    while not strict_paths.exists(directory):
         directory = directory.parent
     free = shutil.disk_usage(directory).free
     if size_bytes > free:
@@ -240,5 +241,5 @@ def _remove_obsolete_state(manifest: BundleManifest, host: Host) -> None:
     local = Path(host.local_path(BUNDLE_DIRECTORY))
     for file in sorted(local.glob("state/**/*"), reverse=True):
         path = str(file.relative_to(local))
-        if file.is_file() and path not in current_paths:
+        if strict_paths.is_file(file) and path not in current_paths:
             host.remove(f"{BUNDLE_DIRECTORY}/{path}")

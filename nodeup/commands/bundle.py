@@ -17,6 +17,7 @@ from agents.clock import SystemClock
 from agents.codec.documents import load_yaml, parse_json
 from agents.errors import AccessError, SpecError, VerificationError
 from agents.exit_codes import ExitCode
+from agents.host import strict_paths
 from agents.values.counts import count_of
 from agents.values.sizes import format_size
 from nodeup.commands.apply.command import add_apply_options
@@ -353,7 +354,7 @@ def _select_executables(given: Path | None, architectures: tuple[str, ...]) -> M
     path = given or (Path(running) if (running := os.environ.get("NODE_AGENTS_EXECUTABLE")) else None)
     if path is None:
         return {}
-    if not path.is_file() or not os.access(path, os.X_OK):
+    if not strict_paths.is_file(path) or not os.access(path, os.X_OK):
         raise SpecError(f"--executable {path} is not an executable file; expected the single-file nodeup")
     assumed = architectures[0] if given and len(architectures) == 1 else detect_architecture()
     architecture = read_executable_architecture(path) or assumed

@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from agents.cli.options import parse_nonempty_path
+from agents.host import strict_paths
 
 if TYPE_CHECKING:
     from agents.host.protocol import Host
@@ -153,7 +154,7 @@ def _resolve_config_source(arguments: argparse.Namespace) -> UnitOptions:
 
     from_arguments = UnitOptions(conf=arguments.conf, bundle=arguments.bundle, cache=arguments.cache)
     has_root = getattr(arguments, "root", None) is not None
-    if arguments.bundle or arguments.conf != _DEFAULT_CONF or has_root or Path(_DEFAULT_CONF).exists():
+    if arguments.bundle or arguments.conf != _DEFAULT_CONF or has_root or strict_paths.exists(Path(_DEFAULT_CONF)):
         return from_arguments
     from_unit = read_unit_options(LocalHost())
     if not boot_config_exists(LocalHost(), from_unit.conf):

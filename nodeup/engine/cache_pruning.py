@@ -18,6 +18,7 @@ from pathlib import Path
 
 from agents.codec.documents import parse_json
 from agents.errors import NotFoundError
+from agents.host import strict_paths
 from agents.host.os_errors import translate_os_errors
 from agents.host.protocol import Host
 from agents.host.reading import list_names_if_exists
@@ -121,7 +122,7 @@ def _remove(host: Host, directory: str, names: Iterable[str], longest: timedelta
             break
         path = Path(host.local_path(f"{directory.rstrip('/')}/{name}"))
         with translate_os_errors("remove", f"{directory}/{name}"):
-            if path.is_dir() and not path.is_symlink():
+            if strict_paths.is_dir(path) and not strict_paths.is_symlink(path):
                 shutil.rmtree(path)
             else:
                 path.unlink(missing_ok=True)

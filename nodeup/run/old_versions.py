@@ -12,6 +12,7 @@ import shutil
 from collections.abc import Iterable
 from pathlib import Path
 
+from agents.host import strict_paths
 from nodeup.paths import PREVIOUS_EXECUTABLE_NAME
 
 log = logging.getLogger(__name__)
@@ -27,7 +28,7 @@ def find_running_copy(module_file: str) -> Path | None:
     home = next((parent.parent for parent in Path(module_file).resolve().parents if parent.name == "site"), None)
     if home is None or home.parent.name != "agents" or not _UNPACKED_DIRECTORY_NAME.fullmatch(home.name):
         return None
-    return home if (home / ".complete").exists() else None
+    return home if strict_paths.exists(home / ".complete") else None
 
 
 def select_removable_copies(names: Iterable[str], *, own: str, in_use: Iterable[str]) -> tuple[str, ...]:
@@ -46,9 +47,9 @@ def remove_old_copies(home: Path, proc: Path = Path("/proc")) -> tuple[str, ...]
     While a new executable is on trial, the previous one keeps its copy, so that restoring it needs no free disk space.
     """
     directory = home.parent
-    names = [entry.name for entry in directory.iterdir() if entry.is_dir()]
+    names = [entry.name for entry in directory.iterdir() if strict_paths.is_dir(entry)]
     in_use = _find_copies_in_use(directory, proc)
-    if (previous := directory.parent / "bin" / PREVIOUS_EXECUTABLE_NAME).exists():
+    if strict_paths.exists(previous := directory.parent / "bin" / PREVIOUS_EXECUTABLE_NAME):
         if (previous_copy := _read_copy_name(previous)) is None:
             return ()
         in_use.add(previous_copy)

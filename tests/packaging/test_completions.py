@@ -12,7 +12,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from completions import INSTALL_PATHS, build_completion_files
+from completions import INSTALL_PATHS, build_completion_files, build_scripts
 
 from agents.exit_codes import ExitCode
 from tests.support.forks import run_process
@@ -181,3 +181,9 @@ def test_completion_command_rejects_unsupported_shell() -> None:
 def test_other_commands_do_not_import_shtab(module: str) -> None:
     code = f"import sys, {module}; {module}.main(); sys.exit('shtab' in sys.modules)"
     subprocess.run([sys.executable, "-c", code, "status", "--help"], cwd=ROOT, capture_output=True, check=True)
+
+
+def test_scripts_have_no_colors_even_on_a_terminal(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("PYTHON_COLORS", "1")
+
+    assert [name for name, script in build_scripts.__wrapped__().items() if "\x1b" in script] == []

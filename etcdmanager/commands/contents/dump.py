@@ -15,6 +15,7 @@ from agents.cli.options import get_common_options
 from agents.cli.output import print_result
 from agents.errors import RefusedError, SpecError
 from agents.exit_codes import ExitCode
+from agents.host import strict_paths
 from agents.host.atomic import create_private_file
 from agents.values.counts import count_of
 from etcdmanager.commands.contents.open_backup import add_backup_reading_options, parse_backup_reading_options
@@ -65,7 +66,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     if to_stdout and get_common_options(arguments).json:
         raise SpecError("--json requires an output file for the keys: pass --out FILE.tar.gz", code="usage")
     out = Path(arguments.out)
-    if not to_stdout and out.exists():
+    if not to_stdout and strict_paths.exists(out):
         raise RefusedError(
             f"refusing to overwrite --out {out}: it already exists", hint="choose a file that does not exist yet"
         )

@@ -11,6 +11,7 @@ from agents.cli.options import get_common_options
 from agents.cli.output import print_result
 from agents.errors import RefusedError, SpecError
 from agents.exit_codes import ExitCode
+from agents.host import strict_paths
 from agents.values.counts import count_of
 from etcdmanager.commands.contents.open_backup import parse_backup_reading_options
 from etcdmanager.commands.contents.options import (
@@ -79,7 +80,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     positionals = split_positionals(access, given, min_words=0 if namespaces.is_given else 1)
     if not positionals.words and not namespaces.is_given:
         raise SpecError("no prefix or object given", code="usage", hint="add a type, --namespace, or / for all keys")
-    if out.exists() and any(out.iterdir()):
+    if strict_paths.exists(out) and any(out.iterdir()):
         raise RefusedError(
             f"refusing to write to --out {out}: the directory is not empty",
             hint="choose a directory that does not exist yet",

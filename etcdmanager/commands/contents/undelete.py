@@ -25,6 +25,7 @@ from agents.cli.output import completing_commands, print_result
 from agents.cli.progress import StepReporter
 from agents.errors import SpecError
 from agents.exit_codes import ExitCode
+from agents.host import strict_paths
 from agents.kube.options import add_kubeconfig_option
 from agents.values.counts import count_of
 from agents.values.durations import parse_human_duration
@@ -291,7 +292,7 @@ def _validate_output(directory: Path, *, changes_cluster: bool) -> None:
     if changes_cluster:
         msg = "--out only writes files, so it cannot be combined with --yes, --replace or --finish-deletion"
         raise SpecError(msg, code="usage")
-    if directory.exists() and (not directory.is_dir() or any(directory.iterdir())):
+    if strict_paths.exists(directory) and (not strict_paths.is_dir(directory) or any(directory.iterdir())):
         raise SpecError(
             f"--out {directory} is not an empty directory",
             code="usage",

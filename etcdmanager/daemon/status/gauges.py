@@ -12,6 +12,7 @@ from datetime import datetime
 from pathlib import Path
 
 from agents.diagnostics.diagnosis import Problem
+from agents.host import strict_paths
 from agents.service.metrics import Metrics
 from etcdmanager.daemon.leader.actions import Wait
 from etcdmanager.daemon.leader.rules.paused import get_active_pause
@@ -361,6 +362,6 @@ def register_free_space_gauge(
     """
     gauge = metrics.gauge(*DISK_FREE)
     gauge.labels(scratch).set_function(
-        lambda: float(shutil.disk_usage(scratch).free) if Path(scratch).is_dir() else 0.0
+        lambda: float(shutil.disk_usage(scratch).free) if strict_paths.is_dir(Path(scratch)) else 0.0
     )
     gauge.labels(data_dir).set_function(_bind(_member_gauge(lambda m: m.disk.free_bytes), picture))

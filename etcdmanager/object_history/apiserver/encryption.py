@@ -10,6 +10,7 @@ from pathlib import Path
 
 from agents.codec.documents import as_list, as_mapping, load_yaml
 from agents.errors import SpecError
+from agents.host import strict_paths
 from agents.secret import Secret
 
 log = logging.getLogger(__name__)
@@ -66,5 +67,5 @@ def _is_unreachable_kms(provider: object) -> bool:
         # kube-apiserver reads unix:///@name as an abstract socket, which has no file.
         if address.startswith("/@"):
             return address[1:] not in Path("/proc/net/unix").read_text(errors="replace").split()
-        return not Path(address).is_socket()
+        return not strict_paths.is_socket(Path(address))
     return True

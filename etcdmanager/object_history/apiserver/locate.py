@@ -19,6 +19,7 @@ from pathlib import Path
 from typing import IO, Protocol, Self
 
 from agents.errors import AgentError, NotFoundError, SpecError, TransientError, none_on_error
+from agents.host import strict_paths
 from agents.host.command import run_command
 from agents.host.local import LocalHost
 from agents.host.os_errors import translate_os_errors
@@ -175,11 +176,11 @@ def find_etcd(directories: Sequence[str]) -> Path:
 
 def _check_given_binary(given: str, program: str) -> Path:
     path = Path(given).expanduser()
-    if path.is_dir():
+    if strict_paths.is_dir(path):
         path /= program
-    elif not path.exists():
+    elif not strict_paths.exists(path):
         path = Path(shutil.which(given) or path)
-    if not path.exists():
+    if not strict_paths.exists(path):
         raise NotFoundError(f"--{program}: {path} does not exist", code="kube-apiserver-missing")
     if not os.access(path, os.X_OK):
         raise SpecError(f"--{program}: {path} is not executable", hint=f"chmod +x {path}")

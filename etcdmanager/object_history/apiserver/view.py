@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import IO, TYPE_CHECKING
 
 from agents.errors import SpecError
+from agents.host import strict_paths
 from agents.host.command import run_command
 from etcdmanager.etcd.disk_space import SpaceNeed, require_space
 from etcdmanager.object_history.apiserver.launcher import DATABASE, ScratchApiServer, launch_api_server
@@ -85,7 +86,7 @@ def _create_database_file(path: Path) -> Iterator[IO[bytes]]:
     """Yield a new file that etcd can open at `path`. If the system has /proc, `path` only links to an unnamed file."""
     path.parent.mkdir(parents=True)
     descriptors = Path(f"/proc/{os.getpid()}/fd")
-    if not descriptors.is_dir():
+    if not strict_paths.is_dir(descriptors):
         with path.open("x+b") as named:
             yield named
         return

@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from agents.errors import NotFoundError, SpecError
+from agents.host import strict_paths
 from agents.host.os_errors import translate_os_errors
 from agents.host.user_files import read_user_file
 from etcdmanager.object_history.apiserver.locate import MANIFEST, find_component_binary, find_etcd
@@ -30,7 +31,7 @@ def find_setup(
         containers[PROGRAM] = _read_manifest(str(MANIFEST))
     if unused := [program for program in PROGRAMS if given[program] and program not in containers]:
         raise SpecError(f"--{unused[0]} needs a --manifest that runs {unused[0]}", code="usage")
-    if root is not None and not Path(root).is_dir():
+    if root is not None and not strict_paths.is_dir(Path(root)):
         raise NotFoundError(f"--root: {root} is not a directory")
     components = {
         program: Component(container=container, binary=find_component_binary(container, given[program]))

@@ -21,6 +21,7 @@ from agents.errors import (
     TransientError,
     none_on_error,
 )
+from agents.host import strict_paths
 from agents.host.local import LocalHost
 from agents.host.machine import (
     read_memory_bytes,
@@ -117,7 +118,7 @@ def rehearse(
         RefusedError: If the machine has too little free memory or disk space.
         AccessError: If this process is not root on Linux.
     """
-    if not Path("/proc/self/ns").is_dir():
+    if not strict_paths.is_dir(Path("/proc/self/ns")):
         raise AccessError(
             "cannot isolate the rehearsal from the cluster: this system has no Linux namespaces",
             hint="run this command as root on a control-plane node",
@@ -272,7 +273,7 @@ class _Rehearsal:
         """Return the file that a flag of kube-apiserver names, or None if there is no such flag or file."""
         container = self.setup.api_server.container
         path = self.sandbox / container.program / container.get_flag(flag).lstrip("/")
-        return read_user_file(path) if path.is_file() else None
+        return read_user_file(path) if strict_paths.is_file(path) else None
 
 
 def _read_version(open_api: Callable[[], KubeApi]) -> Version:

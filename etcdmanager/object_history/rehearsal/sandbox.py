@@ -21,6 +21,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path, PurePosixPath
 
 from agents.errors import AccessError
+from agents.host import strict_paths
 from etcdmanager.object_history.apiserver.static_pod import ComponentContainer
 
 #: From Linux's mount.h, sockios.h and if.h.
@@ -89,22 +90,22 @@ def _merge(original: Path, replacement: Path | None, target: Path) -> None:
     """Show `original` at `target`, except for the parts that `replacement` has. A dangling symlink hides a file."""
     if replacement is None or not os.path.lexists(replacement):
         _bind_read_only(original, target)
-    elif not replacement.is_dir():
+    elif not strict_paths.is_dir(replacement):
         _bind_read_only(replacement, target)
     else:
         target.mkdir(parents=True, exist_ok=True)
         for name in {path.name for directory in (original, replacement) for path in directory.glob("*")}:
-            if (original / name).is_symlink() and not os.path.lexists(replacement / name):
+            if strict_paths.is_symlink(original / name) and not os.path.lexists(replacement / name):
                 (target / name).symlink_to((original / name).readlink())
             else:
                 _merge(original / name, replacement / name, target / name)
 
 
 def _bind_read_only(source: Path, target: Path) -> None:
-    if not source.exists():
+    if not strict_paths.exists(source):
         return
     target.parent.mkdir(parents=True, exist_ok=True)
-    if source.is_dir():
+    if strict_paths.is_dir(source):
         target.mkdir(exist_ok=True)
     else:
         target.touch()

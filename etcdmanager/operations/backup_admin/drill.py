@@ -29,6 +29,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from agents.errors import AccessError, AgentError, BusyError, SpecError, VerificationError
+from agents.host import strict_paths
 from agents.host.local import LocalHost
 from agents.host.locks import open_locked
 from agents.host.os_errors import translate_os_errors
@@ -400,7 +401,7 @@ def _record_result(target: Target, drill: DrillResult, check: VerificationRecord
 
 
 def _delete_leftovers(directory: Path) -> None:
-    if directory.is_dir():
+    if strict_paths.is_dir(directory):
         with _exclusive_directory(directory):
             log.debug("the drill directory %s is empty", directory)
 
@@ -413,7 +414,7 @@ def _find_writable_data_directory(etcd: str, path: str) -> Path | None:
     except AgentError as error:
         log.info("cannot use etcd's volume for the drill: %s", error)
         return None
-    return data_dir if data_dir is not None and data_dir.is_dir() and os.access(data_dir, os.W_OK) else None
+    return data_dir if data_dir is not None and strict_paths.is_dir(data_dir) and os.access(data_dir, os.W_OK) else None
 
 
 @contextmanager
@@ -442,7 +443,7 @@ def _empty_directory(directory: Path) -> None:
     try:
         for entry in directory.iterdir():
             log.debug("deleting %s", entry)
-            if entry.is_dir() and not entry.is_symlink():
+            if strict_paths.is_dir(entry) and not strict_paths.is_symlink(entry):
                 shutil.rmtree(entry)
             else:
                 entry.unlink(missing_ok=True)

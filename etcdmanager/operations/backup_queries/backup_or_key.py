@@ -59,7 +59,7 @@ def split_positionals(
 
 
 def _is_certainly_backup(word: str) -> bool:
-    # Unlike Path.is_file, os.path.isfile does not raise an error for a key that is too long to be a path.
+    # Unlike strict_paths.is_file, os.path.isfile does not raise an error for a key that is too long to be a path.
     if is_file_source(word) and os.path.isfile(word):  # noqa: PTH113
         return True
     return word == "-" or word.lower() in {*LATEST_ALIASES, "oldest"} or bool(re.match(r"\d{4}-\d\d", word))

@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from agents.errors import NotFoundError, RefusedError, SpecError
+from agents.host import strict_paths
 from agents.host.atomic import sync_directory
 from agents.host.os_errors import translate_os_errors
 from etcdmanager.operations.export.snapshot import ExportedSnapshot, ExportJob, list_voters, write_snapshot
@@ -40,17 +41,17 @@ class ExportedFile:
 def require_usable_path(path: Path, *, overwrite: bool) -> None:
     """Raise an error unless a snapshot may be written to `path`."""
     with translate_os_errors("write", str(path)):
-        if path.is_symlink() or (path.exists() and not path.is_file()):
+        if strict_paths.is_symlink(path) or (strict_paths.exists(path) and not strict_paths.is_file(path)):
             raise RefusedError(
                 f"cannot write {path}: it is a directory, a symlink or a special file",
                 code="export-exists",
                 hint="pass the name of a new file, such as snapshot.db",
             )
-        if path.exists() and not overwrite:
+        if strict_paths.exists(path) and not overwrite:
             raise RefusedError(
                 f"{path} already exists", code="export-exists", hint="choose another file, or pass --overwrite"
             )
-        if not path.parent.is_dir():
+        if not strict_paths.is_dir(path.parent):
             raise NotFoundError(f"cannot write {path}: directory {path.parent} does not exist", code="file-missing")
     # k3s and RKE2 choose by the suffix whether to unpack a snapshot (Restore in k3s' pkg/etcd/etcd.go).
     if path.suffix == ".zip":

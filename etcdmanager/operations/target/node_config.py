@@ -106,7 +106,7 @@ def manager_config_path(etcd: str) -> str:
 
 def list_local_etcd_clusters() -> tuple[str, ...]:
     """Return the etcd clusters that have a manager on this node, in kops' order. Worker nodes have none."""
-    # Use os.path.exists, because Path.exists raises if permission is denied.
+    # Use os.path.exists, because a configuration that this user cannot see counts as missing.
     return tuple(name for name in KOPS_NAMES if os.path.exists(manager_config_path(name)))  # noqa: PTH110
 
 

@@ -17,6 +17,7 @@ from datetime import timedelta
 from pathlib import Path
 from typing import IO
 
+from agents.host import strict_paths
 from agents.host.atomic import sync_directory
 from agents.host.locks import try_lock
 
@@ -79,7 +80,10 @@ def delete_abandoned_directories(parent: Path) -> None:
     for directory in parent.glob(f"{PREFIX}*"):
         lock = directory / _LOCK
         with suppress(OSError):
-            if not lock.exists() and time.time() - directory.stat().st_mtime < _CREATION_GRACE.total_seconds():
+            if (
+                not strict_paths.exists(lock)
+                and time.time() - directory.stat().st_mtime < _CREATION_GRACE.total_seconds()
+            ):
                 continue
             with lock.open("ab") as held:
                 if not try_lock(held.fileno()):

@@ -14,6 +14,7 @@ from contextlib import asynccontextmanager, suppress
 from datetime import timedelta
 from pathlib import Path
 
+from agents.host import strict_paths
 from agents.host.machine import (
     parse_process_stat,
 )
@@ -77,7 +78,7 @@ async def watch_process_activity(pid: int, on_activity: Callable[[], None]) -> A
 
 def _read_usage(pid: int) -> tuple[float, int]:
     """Return a process's CPU seconds, and a counter that grows when it reads from disk. Source: proc(5)."""
-    if not Path("/proc/self").exists():
+    if not strict_paths.exists(Path("/proc/self")):
         return _read_cpu_seconds(pid), 0
     stat = parse_process_stat(Path(f"/proc/{pid}/stat").read_text(errors="replace"))
     if stat is None:

@@ -21,6 +21,7 @@ from typing import assert_never
 
 from agents.clock import Clock
 from agents.errors import AgentError, TransientError, VerificationError
+from agents.host import strict_paths
 from agents.stores.url import open_store
 from agents.values.backup_layout import CONTROL, CREATED_KEY, META
 from etcdmanager.stored.backups.formats.encryption import KeySource, no_keys
@@ -61,7 +62,7 @@ class Spool:
     def free_bytes(self) -> int:
         """Return the free space on the spool's file system, even if the directory does not exist yet."""
         directory = self._directory
-        while not directory.exists():
+        while not strict_paths.exists(directory):
             directory = directory.parent
         stats = os.statvfs(directory)
         return stats.f_bavail * stats.f_frsize

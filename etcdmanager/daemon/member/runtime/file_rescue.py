@@ -22,6 +22,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from agents.errors import TransientError
+from agents.host import strict_paths
 from agents.host.os_errors import translate_os_errors
 from agents.host.user_files import read_user_file
 from etcdmanager.daemon.member.runtime import procfs
@@ -109,11 +110,11 @@ class FileRescue:
             return None
         if needed and (snapshot := self._snapshot) is not None and snapshot[0] == pid:
             needed[snapshot[1]] = snapshot[2]
-        return {path: source for path, source in needed.items() if not path.exists()}
+        return {path: source for path, source in needed.items() if not strict_paths.exists(path)}
 
     def _has_foreign_files(self, directory: DataDirectory, opened: Mapping[Path, Path | bytes]) -> bool:
         """Return True if a database or log segment is not etcd's own. That is briefly so while etcd replaces one."""
-        present = {path for path in (directory.database, *opened) if path.exists()}
+        present = {path for path in (directory.database, *opened) if strict_paths.exists(path)}
         for path in present:
             if path not in opened or procfs.read_file_identity(str(path)) != procfs.read_file_identity(
                 str(opened[path])

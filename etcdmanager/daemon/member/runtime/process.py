@@ -30,6 +30,7 @@ from agents.codec.documents import dump_json, load_json
 from agents.codec.encode import encode
 from agents.codec.fields import OffsetTime
 from agents.errors import AgentError, NotFoundError, RefusedError, SpecError, TransientError
+from agents.host import strict_paths
 from agents.host.exit_reason import find_go_panic
 from agents.host.local import LocalHost
 from agents.host.machine import read_boot_id
@@ -265,7 +266,7 @@ class EtcdProcess:
             return Path(os.devnull).open("ab")
 
     def _log_size(self) -> int:
-        return self._log_path.stat().st_size if self._log_path.exists() else 0
+        return self._log_path.stat().st_size if strict_paths.exists(self._log_path) else 0
 
     async def stop(self, patience: StopGrace = StopGrace.HAND_OVER) -> None:
         """Stop etcd with SIGTERM, followed by SIGKILL after the grace period. Do nothing if it is not running.
@@ -308,7 +309,7 @@ class EtcdProcess:
         path = self._log_path
         rotated = path.with_name(f"{path.name}.1")
         with translate_os_errors("shorten", self._log_file):
-            if not path.exists() or path.stat().st_size <= LOG_LIMIT_BYTES:
+            if not strict_paths.exists(path) or path.stat().st_size <= LOG_LIMIT_BYTES:
                 return
             try:
                 rotated.unlink(missing_ok=True)

@@ -11,6 +11,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
+from agents.host import strict_paths
 from agents.host.machine import ProcessStat, parse_process_stat
 
 _PROC = Path("/proc")
@@ -40,7 +41,7 @@ def has_exited(pid: int, start_ticks: int) -> bool:
     stat = _read_stat(pid)
     if stat is None:
         # The read also fails if this process has run out of file descriptors.
-        return not (_PROC / str(pid)).exists()
+        return not strict_paths.exists(_PROC / str(pid))
     # The main thread can be a zombie while other threads still hold the process's files and ports.
     return (stat.state in {"Z", "X"} and stat.threads <= 1) or start_ticks not in {stat.start_ticks, 0}
 

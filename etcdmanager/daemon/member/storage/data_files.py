@@ -12,6 +12,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from agents.errors import VerificationError
+from agents.host import strict_paths
 from etcdmanager.peering.reports import DataReport, RecordedMember
 from etcdmanager.stored.backups.formats.bolt import open_bolt, read_metadata, read_summary
 from etcdmanager.stored.backups.formats.data_directory import DataDirectory
@@ -32,7 +33,7 @@ def read_data_report(directory: DataDirectory) -> DataReport:
     """Read a few pages of the log and the database. The result does not say how members were removed."""
     report = DataReport()
     with suppress(*READ_ERRORS):
-        if not directory.database.exists() and not directory.list_wal_files():
+        if not strict_paths.exists(directory.database) and not directory.list_wal_files():
             return DataReport(is_missing=True)
         report = DataReport(cluster_id=read_log_cluster_id(directory.wal), member_id=read_log_member_id(directory.wal))
     with suppress(*READ_ERRORS), directory.database.open("rb") as file, open_bolt(file) as bolt:

@@ -17,6 +17,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 
 from agents.errors import AgentError, TransientError, VerificationError
+from agents.host import strict_paths
 from agents.host.child import run_child
 from agents.host.os_errors import translate_os_errors
 from etcdmanager.stored.backups.formats.bolt import read_metadata
@@ -35,7 +36,9 @@ class DataDirectory:
     @classmethod
     def from_path(cls, path: Path, *, wal_dir: Path | None = None) -> DataDirectory:
         """Build the layout from the path of a data directory or of its (possibly renamed) `member` directory."""
-        member = path if (path / "snap").is_dir() and not (path / "member").is_dir() else path / "member"
+        member = (
+            path if strict_paths.is_dir(path / "snap") and not strict_paths.is_dir(path / "member") else path / "member"
+        )
         return cls(snap=member / "snap", wal=wal_dir or member / "wal")
 
     @property

@@ -32,6 +32,7 @@ from typing import IO, TYPE_CHECKING
 
 from agents.clock import Clock
 from agents.errors import AgentError, NotFoundError, RefusedError, TransientError, VerificationError
+from agents.host import strict_paths
 from agents.host.local import LocalHost
 from agents.host.locks import try_lock
 from agents.host.os_errors import translate_os_errors
@@ -240,7 +241,7 @@ async def _copy_with_progress(sources: Sequence[Path], target: Path, report: Pro
 
 
 def _sum_sizes(paths: Iterable[Path]) -> int:
-    return sum(path.stat().st_size for path in paths if path.exists())
+    return sum(path.stat().st_size for path in paths if strict_paths.exists(path))
 
 
 def _require_not_in_use(data_dir: Path) -> None:

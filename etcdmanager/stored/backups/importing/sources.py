@@ -25,6 +25,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 
 from agents.errors import AgentError, NotFoundError, RefusedError, SpecError, VerificationError
+from agents.host import strict_paths
 from agents.host.os_errors import translate_os_errors
 from agents.values.backup_layout import CONTROL, SNAPSHOT, SPEC_KEY
 from agents.values.counts import count_of
@@ -97,7 +98,7 @@ def find_source(path: Path, *, scratch: Path, keys: KeySource) -> Iterator[Snaps
 def source_may_exist(path: Path) -> bool:
     """Return whether `path` exists, or may be a path inside an archive."""
     outer, inner = _split_existing_prefix(path)
-    return not inner.parts or not outer.is_dir()
+    return not inner.parts or not strict_paths.is_dir(outer)
 
 
 def resolve_wal_directory(source: SnapshotSource, wal_dir: Path | None) -> DataDirectory:
@@ -108,7 +109,7 @@ def resolve_wal_directory(source: SnapshotSource, wal_dir: Path | None) -> DataD
     """
     usual = DataDirectory.from_path(source.path)
     directory = replace(usual, wal=wal_dir) if wal_dir else source.directory or usual
-    if wal_dir or directory.wal.is_dir():
+    if wal_dir or strict_paths.is_dir(directory.wal):
         with translate_os_errors("read", str(directory.wal)):
             next(directory.wal.iterdir(), None)
     if not directory.list_wal_files():
@@ -120,7 +121,7 @@ def resolve_wal_directory(source: SnapshotSource, wal_dir: Path | None) -> DataD
                 f"without the last writes, use {directory.database} as the path"
             ),
         )
-    if directory.wal != usual.wal and directory.database.is_file():
+    if directory.wal != usual.wal and strict_paths.is_file(directory.database):
         with (
             prefix_errors_with_name(str(directory.database)),
             translate_os_errors("read", source.name),
@@ -163,7 +164,7 @@ class _SourceFinder:
     def find(self, path: Path) -> SnapshotSource:
         outer, inner = _split_existing_prefix(path)
         with translate_os_errors("read", self._display_name(path)):
-            if not outer.is_dir():
+            if not strict_paths.is_dir(outer):
                 return self._find_in_file(outer, inner)
             if not inner.parts:
                 return self._find_in_directory(outer)
@@ -227,9 +228,9 @@ class _SourceFinder:
             return self._load_data_directory(path)
         if path.name == "snap" and _is_data_directory(path.parent):
             return self._load_data_directory(path.parent)
-        if (path / SNAPSHOT).is_file():
+        if strict_paths.is_file(path / SNAPSHOT):
             return self.find(path / SNAPSHOT)
-        if (path / f"{CONTROL}/{SPEC_KEY}").is_file():
+        if strict_paths.is_file(path / f"{CONTROL}/{SPEC_KEY}"):
             raise SpecError(
                 f"{name} is a backup store, but a single backup was expected",
                 hint=f"to read from a store, use --backup-store {name} latest",
@@ -251,12 +252,12 @@ class _SourceFinder:
     def _load_data_directory(self, path: Path) -> SnapshotSource:
         name = self._display_name(path)
         directory = DataDirectory.from_path(path)
-        if directory.snap.is_symlink() or directory.database.is_symlink():
+        if strict_paths.is_symlink(directory.snap) or strict_paths.is_symlink(directory.database):
             with translate_os_errors("follow the symbolic link to", str(directory.database)):
                 directory.database.stat()
         has_v3 = (
             _may_be_etcd_database(directory.database)
-            if directory.database.exists()
+            if strict_paths.exists(directory.database)
             else any(directory.snap.glob("*.snap.db"))
         )
         if not has_v3:
@@ -318,18 +319,20 @@ def _split_existing_prefix(path: Path) -> tuple[Path, Path]:
     """Return the longest part of `path` that exists, and the rest."""
     for outer in (path, *path.parents):
         with translate_os_errors("read", str(path)):
-            if outer == _STDIN or outer.exists() or outer.is_symlink():
+            if outer == _STDIN or strict_paths.exists(outer) or strict_paths.is_symlink(outer):
                 return outer, path.relative_to(outer)
     return path, Path()
 
 
 def _is_data_directory(path: Path) -> bool:
     directory = DataDirectory.from_path(path)
-    is_linked = directory.snap.parent != path and (directory.snap.is_symlink() or directory.snap.parent.is_symlink())
+    is_linked = directory.snap.parent != path and (
+        strict_paths.is_symlink(directory.snap) or strict_paths.is_symlink(directory.snap.parent)
+    )
     return (
         is_linked
-        or directory.database.is_file()
-        or (directory.snap.is_dir() and directory.wal.is_dir())
+        or strict_paths.is_file(directory.database)
+        or (strict_paths.is_dir(directory.snap) and strict_paths.is_dir(directory.wal))
         or any(directory.list_raft_snapshots())
     )
 
@@ -348,13 +351,13 @@ def _search_directory(root: Path) -> tuple[list[Path], list[Path]]:
         # An unreadable directory is an error, because it may hold a newer snapshot. The exception is a volume's
         # lost+found directory, which never holds one and is skipped.
         with translate_os_errors("search", str(parent)):
-            for path in sorted(parent.iterdir(), key=lambda path: (path.is_symlink(), path)):
-                if path.name == "lost+found" or not path.exists() or (real := path.resolve()) in seen:
+            for path in sorted(parent.iterdir(), key=lambda path: (strict_paths.is_symlink(path), path)):
+                if path.name == "lost+found" or not strict_paths.exists(path) or (real := path.resolve()) in seen:
                     continue
                 seen.add(real)
-                if path.is_dir():
+                if strict_paths.is_dir(path):
                     (directories if _is_data_directory(path) else pending).append(path)
-                elif path.is_file():
+                elif strict_paths.is_file(path):
                     files.append(path)
         if len(seen) > _MAX_SEARCHED:
             raise SpecError(
@@ -420,7 +423,8 @@ def _read_decoded_head(path: Path) -> bytes:
 
 def _ambiguous_source_error(name: str, candidates: Sequence[Path]) -> SpecError:
     times = {
-        path: (DataDirectory.from_path(path).last_write_time() if path.is_dir() else None) or _estimate_write_time(path)
+        path: (DataDirectory.from_path(path).last_write_time() if strict_paths.is_dir(path) else None)
+        or _estimate_write_time(path)
         for path in candidates
     }
     newest = sorted(candidates, key=lambda path: (times[path], path), reverse=True)[:_MAX_LISTED]

@@ -23,6 +23,7 @@ from typing import IO
 
 from agents.codec.documents import as_int, as_mapping, load_json
 from agents.errors import DeadlineError, RefusedError, SpecError, TransientError, VerificationError
+from agents.host import strict_paths
 from agents.host.atomic import sync_directory
 from agents.host.child import ProcessResult, run_child
 from agents.host.os_errors import translate_os_errors
@@ -124,7 +125,7 @@ async def prepare_restore(
         raise SpecError(
             f"{order.name} is not one of the members to restore: {', '.join(sorted(order.initial_cluster))}"
         )
-    if order.incoming.exists():
+    if strict_paths.exists(order.incoming):
         raise RefusedError(
             f"the restore's staging directory {order.incoming} already exists; abort the earlier restore first",
             code="restore-incoming-exists",

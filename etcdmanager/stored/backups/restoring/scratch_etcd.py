@@ -23,6 +23,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from agents.errors import DeadlineError, RefusedError, TransientError, VerificationError
+from agents.host import strict_paths
 from agents.host.child import start_child
 from agents.host.local import LocalHost
 from etcdmanager.etcd.binaries import EtcdBinaryFinder
@@ -166,7 +167,7 @@ async def kill_if_orphaned(pid: int) -> AsyncIterator[None]:
 
     On Linux, `start_child` has already arranged that.
     """
-    if Path("/proc/self").exists():  # noqa: ASYNC240 - /proc does not block
+    if strict_paths.exists(Path("/proc/self")):
         yield
         return
     watchdog = await asyncio.create_subprocess_exec(
@@ -215,7 +216,7 @@ def _short_path(directory: Path) -> Iterator[str]:
     A unix socket path is limited to 107 bytes on Linux and 103 on macOS, and the data directory's path may be longer.
     A path in /proc is preferred to a symlink, because it leaves nothing behind if the process is killed.
     """
-    if not (hasattr(os, "O_PATH") and Path("/proc/self/fd").is_dir()):
+    if not (hasattr(os, "O_PATH") and strict_paths.is_dir(Path("/proc/self/fd"))):
         # TMPDIR may itself be too long.
         with tempfile.TemporaryDirectory(prefix="etcd-manager-", dir="/tmp") as parent:
             link = Path(parent, "etcd")
@@ -271,5 +272,5 @@ async def _stop_process(process: asyncio.subprocess.Process) -> None:
 
 
 def _read_exit_reason(path: Path) -> str:
-    lines = path.read_text(errors="replace").strip().splitlines() if path.exists() else []
+    lines = path.read_text(errors="replace").strip().splitlines() if strict_paths.exists(path) else []
     return find_exit_reason(lines)[-500:] or "(no output)"
