@@ -150,7 +150,8 @@ class StepRecorder:
         sys.addaudithook(self._on_audit_event)
         atexit.register(self._step, "end", "")
         flush = os.fsync
-        copy = os.copy_file_range
+        # conda's Python lacks copy_file_range, which the bundled one uses.
+        copy = getattr(os, "copy_file_range", lambda source, target, count: os.sendfile(target, source, None, count))
 
         def write(descriptor: int, content: Any) -> int:
             path = self._tracked_descriptor_path(descriptor)

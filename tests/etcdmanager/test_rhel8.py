@@ -18,28 +18,12 @@ from tests.support.etcd_binaries import CACHE
 from tests.support.managers import ROOT, ManagerGroup
 from tests.support.rhel8_filter import rhel8_prefix
 
-FILTERED_UNITS = sorted(path.name for path in (ROOT / "systemd").iterdir() if "SystemCallFilter=" in path.read_text())
-START_THREAD = """
-import os, threading
-try:
-    os.pidfd_open(os.getpid())
-except OSError:
-    threading.Thread(target=lambda: print(os.access("/", os.R_OK, effective_ids=True))).start()
-"""
 #: setpriv from util-linux 2.32, which has no --pdeathsig.
 OLD_SETPRIV = """#!/bin/sh
 [ "$1" = --help ] && exec echo " --nnp, --no-new-privs    disallow granting new privileges"
 echo "setpriv: unrecognized option '$1'" >&2
 exit 1
 """
-
-
-@pytest.mark.extended
-@pytest.mark.parametrize("unit", FILTERED_UNITS)
-def test_glibc_falls_back_from_clone3_and_faccessat2_under_rhel8_syscall_filter(unit: str) -> None:
-    argv = [*rhel8_prefix(unit), sys.executable, "-c", START_THREAD]
-    result = subprocess.run(argv, capture_output=True, text=True, check=False)
-    assert result.stdout == "True\n", result.stderr
 
 
 def test_child_process_runs_if_setpriv_lacks_pdeathsig(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -6,7 +6,6 @@ import base64
 import http.client
 import json
 import os
-import select
 import shutil
 import signal
 import ssl
@@ -145,10 +144,12 @@ class Machine:
         with self.network(), restoring("pid"):
             enter(f"/proc/{self._init}/ns/pid")
             pid = fork(main)
-        exited = os.pidfd_open(pid)
-        if not select.select([exited], [], [], timeout_seconds)[0]:
-            os.kill(pid, signal.SIGKILL)
-        os.close(exited)
+        # conda's Python lacks os.pidfd_open.
+        deadline = time.monotonic() + timeout_seconds
+        while not os.waitid(os.P_PID, pid, os.WEXITED | os.WNOWAIT | os.WNOHANG):
+            if time.monotonic() > deadline:
+                os.kill(pid, signal.SIGKILL)
+            time.sleep(0.05)
         return os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]), output.read_text()
 
     def request(self, path: str, **fields: str) -> dict[str, Any] | None:

@@ -264,6 +264,7 @@ def _run_without_rule(name: str, rule: str, without: str, store: str, script: st
     sys.exit(42 if has_two_leaders(store, script) else 0)
 
 
+@pytest.mark.filterwarnings("ignore:This process .* is multi-threaded")  # The other thread belongs to xdist.
 @pytest.mark.parametrize("rule", RULES)
 def test_simulator_finds_two_leaders_only_if_safety_rule_is_removed(rule: str) -> None:
     assert not has_two_leaders(*RULES[rule][3:])

@@ -20,7 +20,7 @@ from protokube import cli as protokube
 
 PROGRAMS = ("etcd-manager-ctl", "etcd-manager", "nodeup", "protokube")
 #: Example values for placeholders in documented commands. All other placeholders are valid arguments as they are.
-_EXAMPLES = {"N": "3", "DURATION": "1h", "COMMAND": "status", "SHELL": "bash"}
+_EXAMPLES = {"N": "3", "COUNT": "3", "DURATION": "1h", "COMMAND": "status", "SHELL": "bash"}
 #: Messages of other programs that look like commands.
 _FOREIGN_MESSAGES = frozenset({"nodeup config hash mismatch"})
 #: Example values for f-string fields, by variable name.

@@ -266,6 +266,8 @@ def test_list_skips_and_logs_objects_with_invalid_keys(
     page: str, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("MOTO_S3_DEFAULT_MAX_KEYS", page)
+    # moto stores a key with a control character, but its XML library would refuse to list it.
+    monkeypatch.setattr("xmltodict._validate_text", lambda value, _: value)
     with s3_server() as server:
         store = open_store(f"{server.url}/a b", environment=server.environment)
         for name in ("backups/1/x", "backups/2/ü+ %20", "lock"):

@@ -48,6 +48,7 @@ def test_plan_json_output_is_single_document(node: Node) -> None:
 def test_private_keys_never_appear_in_output(applied: Node) -> None:
     keys = [path for path in applied.root.rglob("*.key") if path.is_file() and "node-agents" not in str(path)]
     for path in keys[::2]:
+        path.chmod(0o600)
         path.write_text("-----BEGIN\nnot\nthe key of anybody\n")
     done = applied.apply("--json", "-v")
     shown = applied.plan("--json", "-v") + done.stdout + done.stderr

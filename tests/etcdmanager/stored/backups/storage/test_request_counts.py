@@ -16,7 +16,8 @@ from etcdmanager.stored.backups.storage.store import BackupStore
 from tests.fakes.leader import make_upstream_meta
 from tests.support.snapshot import manifest, snapshot
 
-pytestmark = pytest.mark.extended
+#: The bucket is a fork, and xdist has a thread.
+pytestmark = [pytest.mark.extended, pytest.mark.filterwarnings("ignore:This process .* is multi-threaded")]
 
 NAME = "2026-01-01T00:00:00Z-000001"
 
