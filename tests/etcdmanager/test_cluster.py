@@ -10,13 +10,13 @@ import secrets
 import shutil
 import signal
 import time
-import urllib.request
 from collections.abc import Iterator
 from datetime import timedelta
 from pathlib import Path
 
 import psutil
 import pytest
+import requests
 
 from agents.codec.documents import as_list, as_mapping
 from agents.errors import AgentError
@@ -437,9 +437,9 @@ def test_health_readiness_status_and_metrics_are_served_on_loopback(tmp_path: Pa
     with manager_group(tmp_path, 1, extra=(f"--etcd-manager-metrics-port={port}",)) as group:
 
         def get(path: str) -> str:
-            with urllib.request.urlopen(f"http://127.0.0.1:{port}{path}", timeout=60) as response:
-                text: str = response.read().decode()
-                return text
+            response = requests.get(f"http://127.0.0.1:{port}{path}", timeout=60)
+            response.raise_for_status()
+            return response.text
 
         def ready() -> bool:
             try:

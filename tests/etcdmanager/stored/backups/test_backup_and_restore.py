@@ -43,6 +43,7 @@ from etcdmanager.stored.backups.verifying.verify import download_and_verify, rec
 from tests.etcdmanager.stored.backups.booting import boot_and_read_stats
 from tests.support.etcd_binaries import VERSION, etcd_binaries
 from tests.support.etcd_server import RunningEtcd, running_etcd
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.etcd
 SPEC = ClusterSpec(member_count=1, etcd_version=VERSION)
@@ -424,10 +425,12 @@ def test_restore_preparation_fails_on_disk_error_while_etcdutl_runs(
     taken = take_backup(etcd, backups, tmp_path / "scratch")
     slow = tmp_path / VERSION / "etcdutl"
     slow.parent.mkdir()
-    slow.write_text(f'#!/bin/sh\n{etcd.binaries}/etcdutl "$@" && exec sleep 30\n')
+    slow.write_text(f'#!/bin/sh\n{etcd.binaries}/etcdutl "$@" && touch {slow}.done && exec sleep 30\n')
     slow.chmod(0o755)
 
     def fails(_: int) -> None:
+        # Only the script is killed, so its child would go on writing during the cleanup.
+        wait_until(Path(f"{slow}.done").exists, "etcdutl")
         raise OSError(errno.EIO, "")
 
     monkeypatch.setattr(os, "fdatasync", fails)
