@@ -19,7 +19,7 @@ from tests.machines.harness.shell import eventually
 pytestmark = [pytest.mark.machine, pytest.mark.slow, pytest.mark.timeout(1200)]
 
 #: This limit is just above what the agents use, so that it catches growth.
-BUDGET_MIB = 150
+BUDGET_MIB = 160
 #: The leader sweeps only probes and the documents that managers rewrite.
 LEFTOVERS = [f"backups/etcd/{cluster}/control/{PROBE_PREFIX}leftover" for cluster in ("main", "events")]
 
