@@ -28,7 +28,7 @@ def call(*arguments):
     if (result := ctypes.CDLL(None, use_errno=True).syscall(*arguments)) < 0:
         raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
     return result
-vars(os).setdefault("pidfd_open", lambda pid: call(434, pid, 0))
+vars(os).setdefault("pidfd_open", lambda pid, flags=0: call(434, pid, flags))
 vars(signal).setdefault("pidfd_send_signal", lambda pidfd, number: call(424, pidfd, int(number), None, 0))
 """
 

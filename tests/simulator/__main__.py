@@ -15,7 +15,7 @@ import argparse
 import gc
 import json
 import logging
-import os
+import multiprocessing
 import sys
 from collections import Counter
 from collections.abc import Callable, Iterator
@@ -122,7 +122,8 @@ def main() -> int:
             progress = SimulationProgress(kept["first"], kept["played"], Counter(kept["told"]), kept["broken"])
             print(f"resuming after {progress.played} scenarios")
     options.progress.parent.mkdir(parents=True, exist_ok=True)
-    with ProcessPoolExecutor(max_workers=len(os.sched_getaffinity(0)), initializer=_tune_collector) as workers:
+    # Only a fork has the functions of this `__main__` module.
+    with ProcessPoolExecutor(mp_context=multiprocessing.get_context("fork"), initializer=_tune_collector) as workers:
         blocks = list(_remaining_blocks(progress, options.scenarios))
         for (_, count), (told, broken) in zip(
             blocks,

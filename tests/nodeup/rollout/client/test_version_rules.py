@@ -74,7 +74,7 @@ def test_unsupported_change_is_reported(servers: Minors, workers: Minors, expect
 _CHANGES = st.tuples(st.integers(33, 34), st.integers(32, 36))
 
 
-@settings(derandomize=True, max_examples=examples(300))
+@settings(max_examples=examples(300))
 @given(
     st.lists(_CHANGES, min_size=1, max_size=3),
     st.lists(st.tuples(st.integers(30, 33), st.integers(29, 36)), max_size=2),

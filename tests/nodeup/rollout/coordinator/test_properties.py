@@ -41,7 +41,7 @@ def test_max_unavailable_is_rounded_down_but_is_at_least_one(setting: str, size:
     assert compute_max_unavailable(setting, size) == expected
 
 
-@settings(max_examples=examples(150), derandomize=True)
+@settings(max_examples=examples(150))
 @given(
     group=st.sampled_from(["cp", "api", "web"]),
     limit=LIMITS,
@@ -229,6 +229,6 @@ class WavesMachine(RolloutMachine):
 
 
 TestWaves = WavesMachine.TestCase
-TestWaves.settings = settings(max_examples=examples(10), stateful_step_count=30, derandomize=True)
+TestWaves.settings = settings(max_examples=examples(10), stateful_step_count=30)
 TestRollout = RolloutMachine.TestCase
-TestRollout.settings = settings(max_examples=examples(30), stateful_step_count=30, derandomize=True)
+TestRollout.settings = settings(max_examples=examples(30), stateful_step_count=30)
