@@ -565,9 +565,8 @@ def peer_from_info(peer_id: str, info: MemberInfo) -> ObservedPeer:
     Upstream reports neither its binaries nor the live etcd status, so the result has neither. No I/O.
     """
     peer = peer_from_description(MemberDescription(peer_id=peer_id, info=info))
-    return replace(
-        peer, exposed=peer.holds is DataDirState.CLUSTER and not peer.quarantined, state_peer_urls=(), is_ours=False
-    )
+    is_exposed = peer.holds is DataDirState.CLUSTER and not peer.quarantined
+    return replace(peer, exposed=is_exposed, state_peer_urls=(), is_ours=False, is_outdated=False)
 
 
 def _describe_member_problem(described: MemberDescription) -> str:

@@ -282,3 +282,8 @@ def test_upstream_peer_disk_state_is_derived_from_member_info() -> None:
     assert peer_from_info("etcd-a", SERVING.info).holds is DataDirState.CLUSTER
     assert peer_from_info("etcd-a", BLANK.info).holds is DataDirState.EMPTY
     assert peer_from_info("etcd-a", replace(BLANK.info, disk_empty=False)).holds is DataDirState.REMAINS
+
+
+def test_only_our_own_old_managers_are_outdated_so_that_a_mixed_cluster_can_be_restored() -> None:
+    assert peer_from_description(replace(SERVING, capabilities=(m.CAPABILITY,))).is_outdated
+    assert not peer_from_info("etcd-a", SERVING.info).is_outdated
