@@ -21,17 +21,6 @@ from tests.support.write_load import MAX_WRITE_GAP_SECONDS, find_missing_writes,
 
 pytestmark = [pytest.mark.etcd, pytest.mark.slow, pytest.mark.timeout(900)]
 
-#: The first two releases need these functions, which conda's Python lacks. All architectures share the call numbers.
-PIDFD_CALLS = """
-import ctypes, os, signal
-def call(*arguments):
-    if (result := ctypes.CDLL(None, use_errno=True).syscall(*arguments)) < 0:
-        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
-    return result
-vars(os).setdefault("pidfd_open", lambda pid, flags=0: call(434, pid, flags))
-vars(signal).setdefault("pidfd_send_signal", lambda pidfd, number: call(424, pidfd, int(number), None, 0))
-"""
-
 
 async def restart_manager(group: ManagerGroup, name: str, through: tuple[str, ...]) -> None:
     """Restart a manager as systemd would. `through` is the command prefix that selects its version."""
@@ -80,7 +69,6 @@ async def require_value(group: ManagerGroup, key: bytes, value: bytes) -> None:
 @pytest.mark.parametrize("commit", RELEASES, ids=lambda commit: commit[:7])
 def test_disk_and_backup_of_release_are_served_and_restored(tmp_path: Path, commit: str) -> None:
     tree = unpack_released(tmp_path / "released", commit)
-    (tree / "sitecustomize.py").write_text(PIDFD_CALLS)
 
     async def scenario(group: ManagerGroup) -> None:
         group.start_all()

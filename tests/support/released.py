@@ -21,6 +21,16 @@ RELEASES = (
     "218659ddb3c8cd7e3fa70be5effdd3b26b97eab1",
     "46ef6202ae258325448cebf9c14fb82277ec681f",
 )
+#: The first two releases need these functions, which conda's Python lacks. All architectures share the call numbers.
+_PIDFD_CALLS = """
+import ctypes, os, signal
+def call(*arguments):
+    if (result := ctypes.CDLL(None, use_errno=True).syscall(*arguments)) < 0:
+        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+    return result
+vars(os).setdefault("pidfd_open", lambda pid, flags=0: call(434, pid, flags))
+vars(signal).setdefault("pidfd_send_signal", lambda pidfd, number: call(424, pidfd, int(number), None, 0))
+"""
 
 
 def unpack_released(directory: Path, commit: str = RELEASED) -> Path:
@@ -31,4 +41,6 @@ def unpack_released(directory: Path, commit: str = RELEASED) -> Path:
     directory.mkdir(parents=True)
     archive = subprocess.run([*git, "archive", commit], capture_output=True, check=True).stdout
     subprocess.run(["tar", "-x", "-C", str(directory)], input=archive, check=True)
+    if commit in RELEASES[:2]:
+        (directory / "sitecustomize.py").write_text(_PIDFD_CALLS)
     return directory

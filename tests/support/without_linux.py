@@ -55,6 +55,7 @@ def remove_linux_calls() -> None:
     # These modules looked for the names when they were imported.
     shutil._copyxattr = lambda *_, **__: None
     tempfile._O_TMPFILE_WORKS = False
+    os.process_cpu_count = os.cpu_count
 
 
 def _hide_linux_paths() -> None:
