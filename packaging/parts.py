@@ -37,7 +37,7 @@ GLIBC_MINOR = 43
 #: Debian's stable release, and its number, by which vulnerability scanners select Debian's advisories.
 SUITE = "trixie"
 DEBIAN_VERSION = "13"
-#: Only Debian's next release has this Python. It provides as little as possible, because its security fixes come later.
+#: Debian's testing release, which has this Python. Take only what is needed from it, because it gets fixes later.
 PYTHON_SUITE = "forky"
 PYTHON_DEBIAN_VERSION = "14"
 #: The packages of each suite. Each maps to its source package, which names its directory in Debian's archive.
