@@ -41,10 +41,11 @@ from tests.support.waiting import wait_until
 pytestmark = pytest.mark.etcd
 Capture = pytest.CaptureFixture[str]
 #: Runs a command that stops when it reads back the changes to replay. It could otherwise finish before a signal.
+#: The sleeps are short, because Python handles a signal that arrives just before a sleep only after that sleep.
 STALL_IN_REPLAY = """
 import pickle, sys, time
 from etcdmanager.cli import run_command_line
-pickle.load = lambda _: (print("stalled", flush=True), time.sleep(300))
+pickle.load = lambda _: (print("stalled", flush=True), [time.sleep(0.1) for _ in range(600)])
 sys.exit(run_command_line(sys.argv[1:]))
 """
 
