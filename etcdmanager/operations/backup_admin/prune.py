@@ -48,12 +48,12 @@ def delete_backups(
     checked for again here, because that would list the store once per backup.
     """
     errors: dict[str, AccessError] = {}
-    done: set[str] = set()
+    gone: set[str] = set()
 
     def delete(name: str) -> None:
         try:
-            if backups.discard_unless_pinned(name, datetime.now(UTC)):
-                done.add(name)
+            if backups.discard_unless_pinned(name, datetime.now(UTC), gone.add):
+                gone.add(name)
         except AccessError as error:
             raise_if_deletes_are_denied(backups.store, error)
             errors[name] = error
@@ -61,8 +61,8 @@ def delete_backups(
     try:
         list(map_requests(delete, expired, backups.url, limit=MAX_CHANGES))
     finally:
-        # After an error, this includes the deletions that were running at the same time.
-        if deleted := tuple(name for name in expired if name in done):
+        # After an error or Ctrl-C, this includes the backups whose data is only partly deleted.
+        if deleted := tuple(name for name in expired if name in gone):
             target.control.ring_doorbell()
             target.record_event(
                 "prune",
@@ -70,7 +70,8 @@ def delete_backups(
                 if deleted[1:]
                 else f"deleted {deleted[0]}",
             )
-    return deleted, {name: errors[name] for name in expired if name in errors}
+    failed = {name: errors[name] for name in expired if name in errors}
+    return tuple(name for name in deleted if name not in failed), failed
 
 
 def read_cluster_retention(target: Target) -> ClusterRetention | None:

@@ -2,6 +2,7 @@ from __future__ import annotations
 
 import json
 import shutil
+import signal
 import subprocess
 import sys
 from collections.abc import Callable
@@ -545,6 +546,18 @@ def test_prune_prints_plan_and_deletes_only_with_full_cluster_name(
 
     assert (code, out) == (ExitCode.OK, f"- {sample.bare}\n1 backup deleted.\n")
     assert not (tmp_path / STORE / sample.bare / "etcd.backup.gz").exists()
+
+
+def test_interrupted_prune_records_a_backup_whose_data_is_not_deleted_yet(
+    run: Run, sample: SampleBackups, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(LocalStore, "expire", lambda *_: signal.raise_signal(signal.SIGINT))
+
+    assert run("prune", "--daily", "7d", "--yes", "--cluster", CLUSTER)[0] == ExitCode.INTERRUPTED
+
+    assert (tmp_path / STORE / sample.bare / "etcd.backup.gz").exists()
+    assert sample.bare not in run("list-backups")[1]
+    assert [event.text for event in AuditLog(LocalStore(tmp_path / STORE)).read_events()] == [f"deleted {sample.bare}"]
 
 
 def test_prune_does_not_list_store_once_per_backup(

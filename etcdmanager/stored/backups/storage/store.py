@@ -140,8 +140,11 @@ class BackupStore(BackupReader):
     def _is_deletion_postponed(self, name: str, now: datetime) -> bool:
         return name in self._undeletable and now - self._undeletable[name] < _RETRY_DELETE_AFTER
 
-    def discard_unless_pinned(self, name: str, now: datetime) -> bool:
-        """Delete an expired backup, unless it has a pin or a recently hidden file. Return whether it was deleted."""
+    def discard_unless_pinned(self, name: str, now: datetime, on_gone: Callable[[str], None] = lambda _: None) -> bool:
+        """Delete an expired backup, unless it has a pin or a recently hidden file. Return whether it was deleted.
+
+        `on_gone` gets the name as soon as the backup is no longer listed, because deleting its data may take long.
+        """
         files = self._list_files(name)
         if META not in files or name in self._orphans:
             return self._discard_orphan(name, files)
@@ -168,6 +171,7 @@ class BackupStore(BackupReader):
         finally:
             if meta is not None and not is_deleted:
                 self.store.write(f"{name}/{META}", meta)
+        on_gone(name)
         self._delete_files(name, files.keys() - {META}, keep_versions=hidden_at is not None)
         log.info("deleted backup %s in %s: expired under the retention policy", name, self.url)
         return True
