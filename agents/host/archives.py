@@ -15,6 +15,8 @@ from pathlib import Path
 
 from agents.errors import VerificationError
 
+#: The default rejects the files of `zstd --long=28` and above.
+ZSTD_OPTIONS: dict[int, int] = {zstd.DecompressionParameter.window_log_max: 31}
 _GZIP_MAGIC = b"\x1f\x8b"
 
 

@@ -18,11 +18,12 @@ import shutil
 import tarfile
 from collections.abc import Callable, Iterator, Mapping
 from compression import zstd
+from functools import partial
 from pathlib import Path
 
 from agents.codec.documents import as_list, as_mapping, parse_json
 from agents.errors import SpecError, TransientError, VerificationError
-from agents.host.archives import translate_archive_errors
+from agents.host.archives import ZSTD_OPTIONS, translate_archive_errors
 from agents.host.os_errors import translate_os_errors
 
 #: The image name annotations of containerd and of the OCI image layout. The OCI annotation may hold only a tag.
@@ -35,7 +36,7 @@ _COMPRESSIONS: Mapping[bytes, Callable[[Path], gzip.GzipFile | lzma.LZMAFile | b
     b"\x1f\x8b": gzip.GzipFile,
     b"\xfd7zXZ\0": lzma.LZMAFile,
     b"BZh": bz2.BZ2File,
-    b"\x28\xb5\x2f\xfd": zstd.ZstdFile,
+    b"\x28\xb5\x2f\xfd": partial(zstd.ZstdFile, options=ZSTD_OPTIONS),
 }
 
 

@@ -70,7 +70,15 @@ def test_image_name_is_normalized_like_docker(text: str, name: str) -> None:
     assert normalize_image_name(text) == name
 
 
-@pytest.mark.parametrize("compress", [gzip.compress, lzma.compress, bz2.compress, zstd.compress])
+def compress_with_long_window(data: bytes) -> bytes:
+    """Compress like `docker save | zstd --long=28`, which does not know the size in advance."""
+    compressor = zstd.ZstdCompressor(options={zstd.CompressionParameter.window_log: 28})
+    return compressor.compress(data) + compressor.flush()
+
+
+@pytest.mark.parametrize(
+    "compress", [gzip.compress, lzma.compress, bz2.compress, zstd.compress, compress_with_long_window]
+)
 def test_decompress_supports_gzip_xz_bzip2_and_zstd(compress: type, tmp_path: Path) -> None:
     archive = docker_archive(["hello:1"])
     (tmp_path / "a").write_bytes(compress(archive))

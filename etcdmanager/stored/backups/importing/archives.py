@@ -29,6 +29,7 @@ from pathlib import Path
 from typing import IO, TYPE_CHECKING, Self
 
 from agents.errors import NotFoundError, RefusedError, SpecError, VerificationError
+from agents.host.archives import ZSTD_OPTIONS
 from agents.host.os_errors import translate_os_errors
 from etcdmanager.stored.backups.formats.encryption import KeySource, decrypt_stream
 from etcdmanager.stored.backups.formats.sectors import read_chunks
@@ -54,8 +55,6 @@ _PROGRAMS = {
     FileFormat.LZ4: ("lz4", "-dc"),
     FileFormat.COMPRESS: ("gzip", "-dc"),
 }
-#: The default rejects the files of `zstd --long=31`.
-_ZSTD_OPTIONS: dict[int, int] = {zstd.DecompressionParameter.window_log_max: 31}
 _CONTENTS = frozenset({FileFormat.DATABASE, FileFormat.TAR, FileFormat.ZIP, FileFormat.OTHER})
 
 
@@ -205,7 +204,7 @@ def _decode_one_layer(content: DetectedStream, name: str, keys: KeySource) -> Ge
             with lzma.LZMAFile(_as_file(content.pieces)) as file:
                 yield from _read_decoded("xz", file)
         case FileFormat.ZSTD:
-            with zstd.ZstdFile(_as_file(content.pieces), options=_ZSTD_OPTIONS) as unpacked:
+            with zstd.ZstdFile(_as_file(content.pieces), options=ZSTD_OPTIONS) as unpacked:
                 yield from _read_decoded("zstd", unpacked)
         case FileFormat.ZLIB:
             yield from _inflate_zlib(content.pieces)
