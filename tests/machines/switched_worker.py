@@ -119,11 +119,8 @@ class Worker:
         try:
             eventually(lambda: self.holds(condition), within=within, what=condition, every=1)
         except Exception:
-            print(
-                self.machine.run(
-                    "journalctl -b -u kops-configuration -u 'node-agents*' | cut -c -240 | tail -n 80"
-                ).stdout
-            )
+            for units in ("-u kops-configuration -u 'node-agents*'", "-u systemd-networkd -u systemd-resolved"):
+                print(self.machine.run(f"journalctl -b {units} | cut -c -240 | tail -n 80").stdout)
             raise
 
     def holds(self, condition: str) -> bool:
