@@ -24,6 +24,8 @@ PATH = st.lists(PART, max_size=5).map(lambda parts: "/" + "/".join(parts)) | st.
     [*NODE_DIRECTORIES, *IMAGE_DIRECTORIES, "/", "/var/lib/kubelet/pods/1/v"]
 )
 PATHS = st.lists(PATH, max_size=6).map(tuple)
+#: containerd gives pods and containers hexadecimal IDs.
+IDS = st.lists(st.binary(min_size=1, max_size=2).map(bytes.hex)).map(tuple)
 RULES = st.lists(
     st.sampled_from(
         [
@@ -51,8 +53,8 @@ VIEWS = st.builds(
             ]
         )
     ).map(tuple),
-    pods=st.lists(st.text(max_size=3)).map(tuple),
-    containers=st.lists(st.text(max_size=3)).map(tuple),
+    pods=IDS,
+    containers=IDS,
     processes=st.lists(st.tuples(st.integers(min_value=2), st.text(max_size=3))).map(tuple),
     mount_points=PATHS,
     links=st.lists(
