@@ -55,6 +55,11 @@ def read_notices(world: SimulatedCluster) -> dict[str, str]:
     return {notice.code: notice.reason for notice in world.leaders[world.holder][0].news.decision.remarks}
 
 
+def read_wait(world: SimulatedCluster) -> str:
+    """Return the code of the condition that the leader waits for, or "" if it is free to act."""
+    return getattr(world.leaders[world.holder][0].news.decision.action, "code", "")
+
+
 # Histories that disagree
 
 
@@ -111,6 +116,19 @@ def test_peers_that_are_not_serving_yet_keep_their_data(fault: str, go: str) -> 
         world.machines[name].restart_etcd(takes=200)
     apply(world, fault, A, wait=LONG)
     assert list_discarded(world) == []
+
+
+def test_member_restored_by_hand_does_not_become_the_cluster_while_the_majority_is_briefly_down() -> None:
+    world = start()
+    restored, other = sorted({A, B, C} - {world.holder})
+    apply(world, "etcdutl-alone", restored, wait=90)
+    apply(world, "die", other)
+
+    apply(world, "write", wait=30)
+    assert "no-quorum" in read_wait(world)
+
+    apply(world, "write", wait=60)
+    assert "no-quorum" not in read_wait(world)
 
 
 @pytest.mark.parametrize("fault", SPLITS)

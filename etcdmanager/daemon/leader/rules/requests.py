@@ -158,7 +158,8 @@ def _plan_replace(view: Running, request: MemberRequest) -> RuleResult:
             f"{request.member} was removed from etcd's member list and rejoined with an empty disk; "
             "no other peer replaced it"
         )
-        return AnswerMemberRequest(request=request, text=text)
+        # A list with only this member comes from a cluster of its own, which it has not joined.
+        return AnswerMemberRequest(request=request, text=text) if len(members) > 1 else None
     obstacle = None if is_unusable or is_member_lost(view, member) else _check_spare_peers(view, request.member)
     return _bind_result_to_request(
         request, obstacle or plan_member_removal(view, member, why=f"replacement requested by {request.requested_by}")

@@ -10,24 +10,50 @@ have joined since merely repeat it.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from dataclasses import replace
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, replace
+from datetime import datetime, timedelta
 
 from etcdmanager.daemon.leader.state.view import DataDirState, ObservedPeer, Running, find_majority_token
 from etcdmanager.etcd.quorum import quorum_size
 from etcdmanager.peering.health import is_healthy
 
+#: A side that was outvoted cannot take the place of the larger one for this long. One slow response or raft election
+#: of the larger side would otherwise make the leader back up the other data, and judge requests by its member list.
+OUTVOTED_FOR = timedelta(minutes=1)
 
-def mark_other_histories(peers: Sequence[ObservedPeer]) -> tuple[ObservedPeer, ...]:
-    """Set `other_history` on the peers that disagree with the first side.
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Outvoted:
+    """The evidence that separated a peer's data from that of a larger side, and when the leader last saw it."""
+
+    reason: str
+    at: datetime
+
+
+#: The keys are a peer's ID, cluster token, cluster ID and member ID, so that a record does not apply to new data.
+type OutvotedPeers = Mapping[tuple[str, str, int, int], Outvoted]
+
+
+def mark_other_histories(
+    peers: Sequence[ObservedPeer], earlier: OutvotedPeers, now: datetime
+) -> tuple[tuple[ObservedPeer, ...], OutvotedPeers]:
+    """Set `other_history` on the peers that disagree with the first side, and return the records for the next call.
 
     That side is only the one that the leader observes and backs up. The choice authorizes no change to another side.
     """
     configured = tuple(p for p in peers if p.holds is DataDirState.CLUSTER)
     token = find_majority_token(configured)
     sides = find_sides([p for p in configured if p.cluster_token == token])
-    reasons = {p.id: _find_conflict_with_side(p, sides[0]) for side in sides[1:] for p in side}
-    return tuple(replace(p, other_history=reasons[p.id]) if p.id in reasons else p for p in peers)
+    outvoted = {key: record for key, record in earlier.items() if now - record.at < OUTVOTED_FOR}
+    first = next((side for side in sides if any(_identify_data(p) not in outvoted for p in side)), [])
+    reasons: dict[str, str] = {}
+    for side in (side for side in sides if side is not first):
+        for peer in side:
+            reasons[peer.id] = _find_conflict_with_side(peer, first) if first else outvoted[_identify_data(peer)].reason
+            if first is sides[0] and len(first) > len(side):
+                outvoted[_identify_data(peer)] = Outvoted(reason=reasons[peer.id], at=now)
+    return tuple(replace(p, other_history=reasons[p.id]) if p.id in reasons else p for p in peers), outvoted
 
 
 def find_sides(peers: Sequence[ObservedPeer]) -> list[list[ObservedPeer]]:
@@ -76,12 +102,16 @@ def is_removal_proven(view: Running, peer: ObservedPeer) -> bool:
     return is_recorded or member_id in peer.data.requested_removals
 
 
-def _rank_side(side: Sequence[ObservedPeer]) -> tuple[bool, int, int]:
+def _identify_data(peer: ObservedPeer) -> tuple[str, str, int, int]:
+    return (peer.id, peer.cluster_token, *get_identity(peer))
+
+
+def _rank_side(side: Sequence[ObservedPeer]) -> tuple[bool, bool, int, int]:
     listed = max(len(p.data.members) if p.data else 0 for p in side)
     # A side that is only starting or electing a leader keeps its place.
     starting = sum(p.exits < 2 and p.hold is None for p in side)
     can_serve = any(is_healthy(p.etcd) for p in side) or starting >= quorum_size(listed or 1)
-    return (not can_serve, -len(side), -listed)
+    return (all(p.other_history for p in side), not can_serve, -len(side), -listed)
 
 
 def _find_conflict_with_side(peer: ObservedPeer, side: Sequence[ObservedPeer]) -> str:

@@ -14,6 +14,7 @@ from agents.errors import AccessError, AgentError, NotFoundError, RefusedError, 
 from etcdmanager.daemon.election.lock_record import LockRecord
 from etcdmanager.daemon.leader.actions import Action, ClaimRestore, Defragment
 from etcdmanager.daemon.leader.state.health import compute_inherited_downtime
+from etcdmanager.daemon.leader.state.histories import OutvotedPeers
 from etcdmanager.daemon.leader.state.maintenance import MAX_DEFRAGMENT_BACKOFF, MaintenanceState, shift_time
 from etcdmanager.daemon.leader.state.running_backup import RunningBackup
 from etcdmanager.daemon.leader.state.view import AbsentPeer, ClusterView, ObservedBackup, RepeatedFailure
@@ -83,6 +84,8 @@ class LeaderMemory:
     #: The lock record from before this leadership started.
     former: LockRecord | None = None
     absent: dict[str, AbsentPeer] = field(default_factory=dict)
+    #: The peers whose data recently differed from that of a larger side.
+    outvoted: OutvotedPeers = field(default_factory=dict)
     #: Sum of all jumps of the system clock during this leadership. Timestamps that were recorded before a jump must be
     #: adjusted by this amount.
     clock_set_by: timedelta = timedelta()
@@ -128,6 +131,7 @@ class LeaderMemory:
         self.unhealthy = {member: since + by for member, since in self.unhealthy.items()}
         self.answered_itself = {member: at + by for member, at in self.answered_itself.items()}
         self.absent = {peer: replace(absent, since=absent.since + by) for peer, absent in self.absent.items()}
+        self.outvoted = {key: replace(record, at=record.at + by) for key, record in self.outvoted.items()}
         self.taken = {name: at + by for name, at in self.taken.items()}
         self.held_since = {token: at + by for token, at in self.held_since.items()}
         self.blind_since = shift_time(self.blind_since, by)

@@ -134,7 +134,7 @@ class ClusterObserver:
         if was_idle and not stored.is_cached:  # The doorbell has rung, perhaps because a command changed the backups.
             memory.invalidate_backup_listing()
         documents = stored.documents
-        (peers, absent), control = _combine(described, stored.control, memory)
+        (peers, absent), control = _combine(described, stored.control, memory, now)
         versions = {} if store_away else await self._read_backups(memory, control, now, has_marker=documents.marker)
         is_blank = not (store_away or documents.marker or documents.formation or memory.backups)
         has_copies = is_blank and await asyncio.to_thread(self._has_copies)
@@ -144,7 +144,9 @@ class ClusterObserver:
         seen_at = now
         if (waited := timedelta(seconds=loop.time() - described_at)) > DESCRIBE_TIMEOUT:
             seen_at += waited
-            (peers, absent), control = _combine(await self._describe_all_peers(memory, seen_at), control, memory)
+            (peers, absent), control = _combine(
+                await self._describe_all_peers(memory, seen_at), control, memory, seen_at
+            )
         members = await self._read_member_list(peers)
         peers = self._record_members(members, peers, memory, seen_at)
         self._departed = _find_departed_peers(self._departed, absent, members, documents.spec)
@@ -457,10 +459,13 @@ class ClusterObserver:
         memory.search_at = now() + delay
 
 
-def _combine(described: _Peers, control: ControlStoreView, memory: LeaderMemory) -> tuple[_Peers, ControlStoreView]:
+def _combine(
+    described: _Peers, control: ControlStoreView, memory: LeaderMemory, now: datetime
+) -> tuple[_Peers, ControlStoreView]:
     """Mark the peers whose data is not the cluster's, and drop the commands that the peers show to be executed."""
     responding, absent = described
-    peers = mark_other_histories([mark_if_replaced(peer, control.replaced) for peer in responding])
+    marked = [mark_if_replaced(peer, control.replaced) for peer in responding]
+    peers, memory.outvoted = mark_other_histories(marked, memory.outvoted, now)
     return (peers, absent), replace(control, commands=_select_pending_commands(control, peers, handled=memory.answered))
 
 

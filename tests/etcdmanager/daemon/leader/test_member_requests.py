@@ -85,3 +85,10 @@ def test_expired_replace_request_is_not_executed(within: timedelta | None) -> No
         world.run_round()
     assert world.member_answers == {"r1": "request-expired"}
     assert sorted(world.clusters["token-1"]) == ["etcd-a", "etcd-b", "etcd-c"]
+
+
+def test_replacement_is_not_reported_as_done_by_a_member_list_that_has_only_the_replaced_member() -> None:
+    world = running_world(1)
+    world.maintenance = replace(world.maintenance, removed_for=frozenset({"r1"}))
+    queue_member_request(world, MemberOperation.REPLACE, "etcd-a")
+    assert carry_out_member_request(Running(seen=world.view(), token="token-1")) is None
