@@ -131,6 +131,24 @@ def test_member_restored_by_hand_does_not_become_the_cluster_while_the_majority_
     assert "no-quorum" not in read_wait(world)
 
 
+def test_replacement_of_a_member_restored_by_hand_waits_for_the_cluster_that_removed_it() -> None:
+    world = start(spare="xy")
+    restored, other = sorted({A, B, C} - {world.holder})
+    apply(world, "etcdutl-alone", restored, wait=90)
+    (etcd,) = (etcd for etcd in world.list_serving_clusters() if len(etcd.rows) == 3)
+    apply(world, "replace", restored)
+    while len(etcd.rows) == 3:
+        world.loop.run(world.run_for(0.01))
+
+    apply(world, "die", other, wait=200)
+    assert list_groups(world) == [restored[-1]]
+    assert read_wait(world) == "histories-differ"
+
+    apply(world, "boot", other, wait=200)
+    assert len(list_groups(world)) == 1
+    assert list_discarded(world) == [restored]
+
+
 @pytest.mark.parametrize("fault", SPLITS)
 def test_restore_command_reunites_a_split_cluster(fault: str) -> None:
     world = start()

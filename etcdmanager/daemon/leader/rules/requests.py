@@ -24,6 +24,7 @@ from etcdmanager.daemon.leader.actions import (
     RuleResult,
     StopRemoved,
     TakeBackup,
+    Wait,
 )
 from etcdmanager.daemon.leader.rules.membership import (
     find_spare_peers,
@@ -154,12 +155,15 @@ def _plan_replace(view: Running, request: MemberRequest) -> RuleResult:
         text = f"{request.member} is not in etcd's member list, which has {count_of(len(members), 'other member')}"
         return AnswerMemberRequest(request=request, text=text) if is_complete else None
     if request.id in view.seen.maintenance.removed_for:
+        if len(members) == 1:
+            # This must stop the later rules, which would add spare peers to that cluster.
+            reason = f"{request.member} runs a cluster of its own, and the cluster that removed it does not serve"
+            return Wait(code="histories-differ", reason=reason, hint="bring the other members back")
         text = (
             f"{request.member} was removed from etcd's member list and rejoined with an empty disk; "
             "no other peer replaced it"
         )
-        # A list with only this member comes from a cluster of its own, which it has not joined.
-        return AnswerMemberRequest(request=request, text=text) if len(members) > 1 else None
+        return AnswerMemberRequest(request=request, text=text)
     obstacle = None if is_unusable or is_member_lost(view, member) else _check_spare_peers(view, request.member)
     return _bind_result_to_request(
         request, obstacle or plan_member_removal(view, member, why=f"replacement requested by {request.requested_by}")

@@ -91,4 +91,4 @@ def test_replacement_is_not_reported_as_done_by_a_member_list_that_has_only_the_
     world = running_world(1)
     world.maintenance = replace(world.maintenance, removed_for=frozenset({"r1"}))
     queue_member_request(world, MemberOperation.REPLACE, "etcd-a")
-    assert carry_out_member_request(Running(seen=world.view(), token="token-1")) is None
+    assert isinstance(carry_out_member_request(Running(seen=world.view(), token="token-1")), a.Wait)
