@@ -19,11 +19,12 @@ from collections.abc import Callable
 from contextlib import ExitStack
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
+from functools import partial
 from pathlib import Path
 
 import pytest
 
-from agents.errors import RefusedError
+from agents.errors import RefusedError, TransientError, none_on_error
 from agents.exit_codes import ExitCode
 from agents.host.local import LocalHost
 from etcdmanager.daemon.member.tls.certificates import CLIENTS_CA, issue_etcd_client_keypair, load_ca
@@ -39,6 +40,7 @@ from tests.support.etcd_binaries import VERSION, etcd_binaries
 from tests.support.etcd_server import raise_alarm
 from tests.support.managers import ManagerGroup, manager_group
 from tests.support.versioned_buckets import versioned_bucket
+from tests.support.waiting import wait_until
 
 CLUSTER = "demo.example.com"
 #: The page's example of a backup name.
@@ -462,7 +464,9 @@ def reset_a_member(
     operator.run_in_shell(move_data, {}, directory=group.managers[name].data_dir)
     # If the member stayed in etcd's member list, the leader would wait for a minute.
     member = next(one for one in asyncio.run(group.members(operator.machine)) if one.name == name)
-    call_etcd(operator, lambda client: client.remove(member.id))
+    # etcd refuses the removal until the other members have been connected for five seconds.
+    remove = partial(call_etcd, operator, lambda client: client.remove(member.id))
+    wait_until(lambda: none_on_error(TransientError, lambda: remove() or True), "etcd to remove the member", every=0.5)
     group.start(name)
 
     asyncio.run(group.until_healthy(within=180))

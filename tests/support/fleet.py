@@ -73,6 +73,8 @@ async def record_healthy_store(directory: Path, *, extra: tuple[str, ...] = ()) 
 def render_leader_files(status: bytes, at: datetime, *, lifetime: timedelta = timedelta(minutes=2)) -> dict[str, bytes]:
     """Return a leader's report and its lock, both last written at `at`, by their key in the backup store."""
     document = json.loads(status) | {"updated": format_timestamp(at)}
+    # The real leader renews this time too. Otherwise the recording falls behind while the tests run.
+    document["details"]["deltas"]["currentAt"] = format_timestamp(at)
     holder = document["details"]["member"]["id"]
     lock = LockRecord(holder=holder, epoch=1, renewed_at=at, expires_at=at + lifetime, acquired_at=at)
     return {"control/_status.json": json.dumps(document).encode(), "control/_lock.json": encode_lock_record(lock)}
