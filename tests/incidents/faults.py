@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+from etcdmanager.daemon.leader.state.histories import OUTVOTED_FOR
 from tests.incidents.cluster import CORRUPT_DELTA, ROOT_PASSWORD, Cluster, list_deltas, wait_for
 from tests.incidents.machine import PEER_PORT, Machine, ip
 from tests.incidents.namespaces import run
@@ -112,6 +113,26 @@ def _restore_by_hand(cluster: Cluster, machine: Machine) -> None:
         *(f"--data-dir={data}", f"--name={machine.name}", f"--initial-cluster={machine.name}={machine.peer_url}"),
         f"--initial-advertise-peer-urls={machine.peer_url}",
     )
+
+
+def _leave_only_restored_member(cluster: Cluster, machine: Machine) -> None:
+    """Restore a member by hand, and then end the others' quorum until the leader has backed up that member."""
+    _restore_by_hand(cluster, machine)
+    machine.power_on()
+    wait_for("the split", lambda: "histories-differ" in cluster.find_leader().command("status")[1])
+    wait_for("a delta", lambda: cluster.read_stored_revision() >= cluster.writes[-1].revision)
+    backups = set(cluster.store.glob("*/_etcd_backup.meta"))
+    cluster.remove_machine(next(other for other in cluster.machines if other not in {machine, cluster.find_leader()}))
+    time.sleep(OUTVOTED_FOR.total_seconds())
+    wait_for("a backup", lambda: set(cluster.store.glob("*/_etcd_backup.meta")) - backups)
+
+
+def _leave_only_restored_disk(cluster: Cluster, machine: Machine) -> None:
+    _leave_only_restored_member(cluster, machine)
+    (other,) = set(cluster.machines) - {machine}
+    cluster.remove_machine(other)
+    for lost in cluster.retired:
+        cluster.add_machine(lost.name)
 
 
 def _save_commit_index(cluster: Cluster) -> None:
@@ -350,6 +371,10 @@ def _disaster(name: str, apply: Action, prepare: Callable[[Cluster], None], *, c
     return Fault(name, apply, "", targets=("all",), prepare=prepare, commands=commands, has_secondary_store=has_copy)
 
 
+def _split(name: str, apply: Action) -> Fault:
+    return Fault(name, apply, "", targets=("follower",), needs_peers=True, commands=1)
+
+
 def _disconnect(name: str, apply: Action, undo: Action, named_by: str, *, reboots: bool = True) -> Fault:
     return Fault(name, apply, f"network/{name}", needs_peers=True, reboots=reboots, undo=undo, named_by=named_by)
 
@@ -382,6 +407,8 @@ FAULTS = (
     _disaster("corrupt-delta-with-copy", _corrupt_delta, _write_recorded),
     _disaster("emptied-store-with-copy", _empty_store_and_damage_log, _write_recorded),
     _disaster("emptied-store-intact-wal-with-copy", _empty_store, _write_both),
+    _split("restore-by-hand-then-no-quorum", _leave_only_restored_member),
+    _split("restore-by-hand-then-no-other-disk", _leave_only_restored_disk),
     Fault("gone-machines-return", lambda *_: None, "", targets=("two",), needs_peers=True, commands=1, returns=True),
     _live("full-quota", _fill_quota(keys=1), quota_bytes=_SMALL_QUOTA_BYTES),
     _live("full-quota-one-off", _fill_quota_without, "follower", needs_peers=True, quota_bytes=_SMALL_QUOTA_BYTES),

@@ -76,7 +76,7 @@ def _make_foreign_disks(cluster: Cluster) -> None:
 def _write_history(case: Case, cluster: Cluster) -> None:
     cluster.power_on()
     cluster.write("old", 55)
-    if case.has("rolled-back-disk", "restore-by-hand"):
+    if any(fault.name.startswith(("rolled-back-disk", "restore-by-hand")) for fault, _ in case.hits):
         cluster.back_up()
         _take_snapshots(cluster)
     cluster.write("in-backup", 5)
