@@ -59,6 +59,8 @@ _LISTED_WITHIN = 80.0
 _PROTECTED_BACKUPS = 3
 #: Seconds within which a leader notices a pause, at its next reconcile pass.
 _PAUSED_WITHIN = 20.0
+#: The store requests that a pass may make after it has listed the control documents, and has found no pause.
+_PASS_REQUESTS = 7
 _STARTING_ACTIONS = (
     a.AddLearner,
     a.RemoveMember,
@@ -189,7 +191,8 @@ class InvariantChecker:
         world = self._world
         since = self.paused_since
         has_correct_clock = not world.machines[me].clock.ahead
-        holds = since is not None and _PAUSED_WITHIN < self._now - since < world.pauses_last - _PAUSED_WITHIN
+        noticed_within = _PAUSED_WITHIN + _PASS_REQUESTS * world.store_delays.get(me, 0.0)
+        holds = since is not None and noticed_within < self._now - since < world.pauses_last - _PAUSED_WITHIN
         return holds and has_correct_clock and world.can_reach_store(me)
 
     def check_accepted_epoch(self, machine: SimulatedMachine, epoch: int) -> None:

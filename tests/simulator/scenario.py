@@ -34,8 +34,8 @@ from tests.simulator.operators import OPERATOR_COMMANDS, run_operator_command
 #: Virtual seconds within which a cluster must heal. This exceeds both the replacement delay for a dead voter and the
 #: restore timeout.
 HEALS_WITHIN = 30 * 60.0
-#: If the leader's notices stay the same for this many seconds, it is waiting for an operator. This exceeds both the
-#: replacement delay for a dead voter and the time that members may take to prepare.
+#: If the leader's notices stay the same for this many seconds, it is waiting for an operator. This exceeds the
+#: replacement delay for a dead voter, and the time that members may take to prepare or to keep objects.
 STALLED_AFTER = 12 * 60.0
 
 
@@ -436,7 +436,7 @@ async def _wait_for_healing(world: SimulatedCluster) -> list[Wait | Notice] | No
     """Run until the cluster is healed and return None, or until it stalls and return the leader's notices."""
     end = world.loop.time() + HEALS_WITHIN
     notices = list[Wait | Notice]()
-    queued = len(world.control.observe().open_commands)
+    restores = _list_restore_progress(world)
     since = world.loop.time()
     while not world.broken and world.loop.time() < min(end, since + STALLED_AFTER):
         await world.run_for(30, hurry=5)
@@ -444,10 +444,15 @@ async def _wait_for_healing(world: SimulatedCluster) -> list[Wait | Notice] | No
             return None
         if notices != (notices := await _collect_notices(world)):
             since = world.loop.time()
-        # Several slow restores in a row have no notices, but each one that ends is progress.
-        if queued > (queued := len(world.control.observe().open_commands)):
+        if restores != (restores := _list_restore_progress(world)):
             since = world.loop.time()
     return await _collect_notices(world)
+
+
+def _list_restore_progress(world: SimulatedCluster) -> list[bool]:
+    """Return whether each open restore is verified. A slow restore has no notices, before or after that step."""
+    claims = (queued.claim and queued.claim.document for queued in world.control.observe().open_commands)
+    return [claim is not None and claim.verified_at is not None for claim in claims]
 
 
 async def _run_until_event(world: SimulatedCluster, event: ScenarioEvent) -> None:

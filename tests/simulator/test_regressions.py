@@ -20,6 +20,7 @@ from tests.simulator.scenario import (
     apply_event,
     build_world,
     describe_problems,
+    generate_scenario,
     run_scenario,
 )
 
@@ -509,6 +510,11 @@ REGRESSION_SCENARIOS = {
 @pytest.mark.parametrize("what", REGRESSION_SCENARIOS)
 def test_regression_scenario_violates_no_invariant(what: str) -> None:
     assert run_scenario(REGRESSION_SCENARIOS[what]).broken == ""
+
+
+@pytest.mark.parametrize("seed", [594128488, 594128774], ids=["pause with a slow store", "keeping that times out"])
+def test_slow_operation_is_not_mistaken_for_a_violation(seed: int) -> None:
+    assert run_scenario(generate_scenario(seed)).broken == ""
 
 
 @pytest.mark.parametrize(
