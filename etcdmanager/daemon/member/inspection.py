@@ -22,7 +22,6 @@ from pathlib import Path
 from urllib.parse import urlsplit
 
 from agents.errors import AgentError, none_on_error
-from agents.host import strict_paths
 from agents.net.tls import create_client_context
 from agents.service.daemon import sleep_until_tick
 from agents.values.addresses import try_parse_ip
@@ -240,9 +239,8 @@ def check_files(directory: DataDirectory, data: DataReport, *, exit_reason: str)
         log_damage = "the write-ahead log does not continue from the database"
     elif not log_damage and last_index < data.applied_index:
         log_damage = f"the write-ahead log ends at entry {last_index}, but the database is at {data.applied_index}"
-    # With an unreadable sector, etcd can hang instead of exiting.
-    is_unread = not data.applied_index and strict_paths.exists(directory.database)
-    database_damage = _check_database(directory) if exit_reason or log_damage or is_unread else ""
+    # There may be no exit: etcd can hang on an unreadable sector, and is not started without a state file.
+    database_damage = _check_database(directory) if exit_reason or log_damage or not data.applied_index else ""
     if not database_damage and not log_damage and _RECORD_ERROR.search(exit_reason):
         database_damage = "etcd cannot decode a record of the database"
     # etcd replaces a missing database with an empty one, which the rest of the log cannot fill.

@@ -63,7 +63,7 @@ def check_recovery_allowed(target: Target, report: ClusterReport) -> AgentError 
 def choose_member(target: Target, report: ClusterReport, sources: Sequence[Source], name: str) -> str:
     """Return the member's name as the report spells it. Raise NotFoundError if its data cannot be backed up."""
     row = find_member_status(report, name)
-    usable = [source.name for source in sources if source.location is Location.MEMBER and source.revision]
+    usable = [source.name for source in sources if source.location is Location.MEMBER]
     is_on_disk = row.holds == "cluster" and row.name in find_unresponsive_members_with_data(report)
     if row.name not in usable and not is_on_disk:
         # A report that was built by querying etcd directly does not show what the disks hold.

@@ -627,6 +627,18 @@ def test_recover_from_member_rejects_member_with_corrupt_state(
     assert "etcd-a" in err
 
 
+def test_recover_from_member_accepts_a_listed_member_of_unknown_revision(
+    run: Run, control: ControlStore, store: LocalStore
+) -> None:
+    evidence = {"acceptsRestore": True, "inspection": {"lastIndex": 70}}
+    write_status_without_quorum(store, {"name": "etcd-a", "answers": True, "holds": "damaged", "evidence": evidence})
+
+    assert "etcd-a" in read_recovery_sources(run)
+    code, out, _ = run("recover-from-member", "main", "etcd-a")
+    assert code == ExitCode.OK
+    assert "--yes" in out
+
+
 def test_recovery_ignores_data_replaced_by_restore_and_added_snapshots(
     run: Run, sample: SampleBackups, control: ControlStore, store: LocalStore
 ) -> None:

@@ -85,3 +85,14 @@ def test_unreadable_sector_is_damage_and_is_not_accessed_through_the_memory_map(
     found = check_files(directory, read_data_report(directory), exit_reason="")
 
     assert "Input/output error" in (found.database_damage if name == "db" else found.log_damage)
+
+
+def test_missing_database_is_found_although_etcd_was_never_started_without_it(tmp_path):
+    with running_etcd(tmp_path) as etcd:
+        etcdctl(etcd, "put", "a", "b")
+        directory = stop(etcd)
+    directory.database.unlink()
+
+    found = check_files(directory, read_data_report(directory), exit_reason="")
+
+    assert (found.database_damage, found.is_replayable) == ("the database is missing", True)
