@@ -14,7 +14,7 @@ from typing import Any
 
 from etcdmanager.daemon.leader.state.histories import OUTVOTED_FOR
 from tests.incidents.cluster import CORRUPT_DELTA, ROOT_PASSWORD, Cluster, list_deltas, wait_for
-from tests.incidents.machine import PEER_PORT, Machine, ip
+from tests.incidents.machine import CLUSTER, PEER_PORT, Machine, ip
 from tests.incidents.namespaces import run
 from tests.support.etcd_binaries import VERSION, etcd_binaries
 from tests.support.members import write_cas
@@ -23,6 +23,7 @@ from tests.support.members import write_cas
 _USED_BYTES = 1 << 21
 _SMALL_QUOTA_BYTES = 20_000_000
 _STALE_ADDRESS = "10.9.0.9"
+_SNAP = "data/*/member/snap"
 
 Action = Callable[[Cluster, Machine], None]
 
@@ -173,8 +174,8 @@ def _damage_log(cluster: Cluster, machine: Machine) -> None:
     _overwrite(log, middle, bytes(byte ^ 0xFF for byte in records[middle : middle + 64]))
 
 
-def _delete(pattern: str) -> Action:
-    return lambda _, machine: run("rm", "-r", *machine.disk.glob(pattern))
+def _delete(*patterns: str) -> Action:
+    return lambda _, machine: run("rm", "-r", *(path for pattern in patterns for path in machine.disk.glob(pattern)))
 
 
 def _block_port(cluster: Cluster, machine: Machine) -> None:
@@ -248,6 +249,21 @@ def _write_recorded(cluster: Cluster) -> None:
 
 def _write_both(cluster: Cluster) -> None:
     _write_recorded(cluster)
+    _write_unrecorded(cluster)
+
+
+def _restore(cluster: Cluster) -> None:
+    """Restore every write, so that the log starts anew and lacks them."""
+    cluster.back_up()
+    restore = ("restore-backup", "latest", "--discard-newer", "--yes", "--cluster", CLUSTER)
+    status, output = cluster.running[0].command(*restore)
+    assert status == 0, output
+    cluster.write("after-restore", 5)
+    cluster.back_up()
+
+
+def _restore_and_write(cluster: Cluster) -> None:
+    _restore(cluster)
     _write_unrecorded(cluster)
 
 
@@ -402,6 +418,9 @@ FAULTS = (
     _disaster("full-volume-damaged-wal", _fill_volume, _write_unrecorded, commands=2),
     _disaster("damaged-state", _damage_state, _write_unrecorded),
     _disaster("damaged-db-intact-wal", _damage_database, _write_unrecorded),
+    Fault("restored-deleted-one-snap", _delete(_SNAP), "", ("leader",), needs_peers=True, prepare=_restore, commands=1),
+    _disaster("restored-deleted-snap", _delete(_SNAP), _restore_and_write),
+    _disaster("restored-deleted-snap-and-state", _delete(_SNAP, "state*"), _restore_and_write),
     _disaster("empty-disk-with-deltas", _empty_disk, _write_recorded),
     _disaster("corrupt-delta", _corrupt_delta, _write_recorded),
     _disaster("corrupt-delta-with-copy", _corrupt_delta, _write_recorded),

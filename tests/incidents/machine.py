@@ -67,6 +67,9 @@ class Machine:
         (directory,) = self.disk.glob("data/[!.]*")
         return directory
 
+    def list_trash(self) -> list[Path]:
+        return list(self.disk.glob("data-trashcan/*/member"))
+
     def power_on(self) -> None:
         reader, writer = os.pipe()
         self._init = fork_init(lambda: self._boot(writer))

@@ -74,7 +74,7 @@ class Operator:
         if self.commands:
             return
         for machine, data in self._incident.intact.items():
-            is_kept = (data / "member").exists() and not any(machine.disk.glob("data-trashcan/*/member"))
+            is_kept = (data / "member").exists() and self._incident.trashed.issuperset(machine.list_trash())
             require(is_kept, f"the intact data of {machine.name} was discarded before any command")
 
     def _compare_with_doctor(self, alarms: frozenset[str]) -> None:

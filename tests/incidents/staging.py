@@ -21,6 +21,8 @@ class Incident:
     victims: dict[Fault, list[Machine]]
     #: The data directories that must stay in place until the operator runs a command.
     intact: dict[Machine, Path]
+    #: The data that an earlier restore left in the trash.
+    trashed: frozenset[Path]
     stored_revision: int
     #: The writes that no disk and no store holds.
     destroyed: frozenset[Write]
@@ -45,6 +47,7 @@ def stage(case: Case, cluster: Cluster) -> Incident:
     leader = cluster.find_leader()
     machines = sorted(cluster.machines, key=lambda machine: machine is not leader)
     victims = {fault: [machines[index] for index in sorted(TARGETS[target])] for fault, target in case.hits}
+    trashed = _prepare_faults(cluster, victims)
     _apply_faults(cluster, victims)
     stored = cluster.read_stored_revision()
     disks = b"".join(map(read_data, cluster.machines))
@@ -52,6 +55,7 @@ def stage(case: Case, cluster: Cluster) -> Incident:
         case=case,
         victims=victims,
         intact={machine: machine.data for machine in _find_intact(machines, victims)},
+        trashed=trashed,
         stored_revision=stored,
         destroyed=frozenset(w for w in cluster.writes if w.revision > stored and w.value.encode() not in disks),
     )
@@ -95,9 +99,14 @@ def _take_snapshots(cluster: Cluster) -> None:
     cluster.etcdctl(cluster.machines[0], "snapshot", "save", cluster.directory / "snapshot.db")
 
 
-def _apply_faults(cluster: Cluster, victims: dict[Fault, list[Machine]]) -> None:
+def _prepare_faults(cluster: Cluster, victims: dict[Fault, list[Machine]]) -> frozenset[Path]:
+    """Run the preparations, and return the data that they have left in the trash."""
     for prepare in filter(None, (fault.prepare for fault in victims)):
         prepare(cluster)
+    return frozenset(path for machine in cluster.machines for path in machine.list_trash())
+
+
+def _apply_faults(cluster: Cluster, victims: dict[Fault, list[Machine]]) -> None:
     for machine in (machine for fault in victims if fault.reboots for machine in victims[fault]):
         machine.power_off()
     if len(cluster.running) == 2:

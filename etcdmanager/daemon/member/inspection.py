@@ -196,9 +196,11 @@ class MemberInspector:
             return Inspection()
         last_exit = self._member.process.last_exit
         exit_reason = last_exit.full_reason if last_exit and self._member.process.consecutive_failures else ""
-        subject = (directory, data, bool(exit_reason), [path.stat().st_mtime_ns for path in directory.list_wal_files()])
+        is_stopped = bool(exit_reason) or observation.view.process is None
+        written_at = [path.stat().st_mtime_ns for path in directory.list_wal_files()]
+        subject = (directory, data, bool(exit_reason), is_stopped, written_at)
         if subject != self._checked[0]:
-            self._checked = (subject, check_files(directory, data, exit_reason=exit_reason))
+            self._checked = (subject, check_files(directory, data, exit_reason=exit_reason, is_stopped=is_stopped))
         return self._checked[1]
 
 
@@ -225,7 +227,7 @@ def _probe_link(name: str, url: str, tls: EtcdTlsFiles | None) -> PeerLink:
         return replace(link, error=str(error))
 
 
-def check_files(directory: DataDirectory, data: DataReport, *, exit_reason: str) -> Inspection:
+def check_files(directory: DataDirectory, data: DataReport, *, exit_reason: str, is_stopped: bool) -> Inspection:
     """Return the damage and the length of the log. Every page of the database is read if etcd has exited."""
     try:
         last_index = read_log_end(directory.wal).index
@@ -244,7 +246,7 @@ def check_files(directory: DataDirectory, data: DataReport, *, exit_reason: str)
     if not database_damage and not log_damage and _RECORD_ERROR.search(exit_reason):
         database_damage = "etcd cannot decode a record of the database"
     # etcd replaces a missing database with an empty one, which the rest of the log cannot fill.
-    if exit_reason and not database_damage and not data.applied_index and directory.list_raft_snapshots():
+    if is_stopped and not database_damage and not data.applied_index and directory.list_raft_snapshots():
         database_damage = "the database has no raft position"
     if database_damage and not log_damage:
         return _check_replay(directory, database_damage)

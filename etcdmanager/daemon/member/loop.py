@@ -461,6 +461,7 @@ class MemberController:
             holder_pids=tuple(holder.pid for holder in holders),
             deleted_files=self._rescue.list_deleted(pid, self._locate_data(record.token)) if record else (),
             port_taken_by=port_taken_by,
+            lacks_initial_keys=running is None and directory is not None and directory.lacks_initial_keys(),
             data=None
             if directory is None
             else self._removals.complete(read_data_report(directory), directory, pid=pid),

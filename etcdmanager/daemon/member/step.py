@@ -88,6 +88,8 @@ class MemberView:
     holder_pids: tuple[int, ...] = ()
     #: The files that the running etcd needs for its next start, but that are no longer in its data directory.
     deleted_files: tuple[str, ...] = ()
+    #: True if etcd is stopped, and only the log is left of data that began with a restore or a leader's snapshot.
+    lacks_initial_keys: bool = False
     #: The contents of the data directory, or None if the member has no cluster.
     data: DataReport | None = None
 
@@ -451,7 +453,7 @@ def _block_if_cannot_start(view: MemberView) -> MemberStep | None:
         return _hold("EM-M4-not-a-member", reason, "check whether this volume belongs to another member")
     # The first start deletes a directory without a log, so that directory must have no keys.
     is_first_start = state.joining or (state.new_cluster and (view.data is None or view.data.revision <= 1))
-    if token not in view.logged_tokens and not is_first_start:
+    if view.lacks_initial_keys or (token not in view.logged_tokens and not is_first_start):
         location = " (it is in data-trashcan/)" if token in view.trash else ""
         reason = f"the data of cluster {token} is missing{location}, although this member had data before"
         hint = (

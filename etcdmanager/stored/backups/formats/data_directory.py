@@ -21,6 +21,7 @@ from agents.host import strict_paths
 from agents.host.child import run_child
 from agents.host.os_errors import translate_os_errors
 from etcdmanager.stored.backups.formats.bolt import read_metadata
+from etcdmanager.stored.backups.formats.wal import starts_from_snapshot
 
 #: Size of bbolt's two meta pages at the largest page size that machines use.
 _META_PAGES_BYTES = 2 * (64 << 10)
@@ -57,6 +58,12 @@ class DataDirectory:
     def list_wal_files(self) -> list[Path]:
         """Return the segments of the write-ahead log, oldest first."""
         return sorted(self.wal.glob("*.wal"))
+
+    def lacks_initial_keys(self) -> bool:
+        """Return whether etcd would replay the log on an empty database, and serve without the keys from before it."""
+        with suppress(OSError, IndexError, VerificationError):  # etcd itself rejects an unreadable log.
+            return not self.list_snap_files() and starts_from_snapshot(self.wal)
+        return False
 
     def size_bytes(self) -> int:
         """Return the total size of the files that a copy of this data directory needs."""

@@ -180,6 +180,20 @@ def _read_log_metadata(directory: Path) -> Mapping[int, int]:
     return next((record.numbers for record in starts if record.kind == _METADATA), {})
 
 
+def starts_from_snapshot(directory: Path) -> bool:
+    """Return whether the log in `directory` continues a database that was restored, or that a leader sent.
+
+    Such a log has a snapshot before the first entry of an elected leader. Term 1 has only the founding members.
+    """
+    for path in sorted(directory.glob("*.wal"))[:1]:
+        for record in _iter_records(path):
+            if record.kind == _SNAPSHOT and record.numbers.get(1, 0):
+                return True
+            if record.kind == _ENTRY and record.numbers.get(2, 0) > 1:
+                break
+    return False
+
+
 def has_only_header_records(path: Path) -> bool:
     """Return whether a log contains only the records that etcd writes when it creates a log.
 

@@ -49,6 +49,7 @@ from etcdmanager.stored.backups.formats.wal import (
     read_log_cluster_id,
     read_log_terms,
     repeat_snapshot_record,
+    starts_from_snapshot,
 )
 from etcdmanager.stored.backups.importing.stopped_member import open_stopped_member
 from etcdmanager.stored.backups.progress import ProgressCallback, ignore_progress
@@ -181,9 +182,14 @@ class DataDirectorySalvager:
 
         All entries of the copy's write-ahead log are first marked as committed.
         """
-        stored = await asyncio.to_thread(DataDirectory.from_path(copy).read_storage_version)
+        directory = DataDirectory.from_path(copy)
+        if await asyncio.to_thread(directory.lacks_initial_keys):
+            raise VerificationError(
+                f"{directory.database} is missing, and the write-ahead log lacks the earlier keys", code="no-etcd-data"
+            )
+        stored = await asyncio.to_thread(directory.read_storage_version)
         etcd = find_etcd_for_data(self._finder, parse_data_version(order.spec.etcd_version, stored))
-        had_auth = await asyncio.to_thread(_disable_auth_in, DataDirectory.from_path(copy))
+        had_auth = await asyncio.to_thread(_disable_auth_in, directory)
         extra_entries = await asyncio.to_thread(commit_all_entries, copy / "member/wal")
         log.info(
             "the backup includes %s not known to be committed",
@@ -223,8 +229,8 @@ def find_replay_start(source: DataDirectory, indexes: range) -> int | None:
     """Return the lowest raft index of a database on which etcd can replay the log, or None if there is none."""
     snapshots = [_parse_index(path) for path in source.list_raft_snapshots()]
     if indexes.start == 1:
-        # The log of a restored cluster also starts at 1, but lacks the restored keys. Such a cluster has a snapshot.
-        return 1 if snapshots else 0
+        # The log of a restored cluster also starts at 1, but lacks the restored keys.
+        return 1 if snapshots or starts_from_snapshot(source.wal) else 0
     return next((index for index in snapshots if index in indexes), None)
 
 

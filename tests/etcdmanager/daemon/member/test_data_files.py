@@ -82,7 +82,7 @@ def test_unreadable_sector_is_damage_and_is_not_accessed_through_the_memory_map(
         return pread(descriptor, length, offset)
 
     monkeypatch.setattr(os, "pread", fail_after_the_first_pages)
-    found = check_files(directory, read_data_report(directory), exit_reason="")
+    found = check_files(directory, read_data_report(directory), exit_reason="", is_stopped=True)
 
     assert "Input/output error" in (found.database_damage if name == "db" else found.log_damage)
 
@@ -93,6 +93,6 @@ def test_missing_database_is_found_although_etcd_was_never_started_without_it(tm
         directory = stop(etcd)
     directory.database.unlink()
 
-    found = check_files(directory, read_data_report(directory), exit_reason="")
+    found = check_files(directory, read_data_report(directory), exit_reason="", is_stopped=True)
 
     assert (found.database_damage, found.is_replayable) == ("the database is missing", True)

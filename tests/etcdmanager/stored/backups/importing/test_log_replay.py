@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import shutil
+import subprocess
 from dataclasses import replace
 from pathlib import Path
 
@@ -22,7 +23,7 @@ from etcdmanager.stored.backups.formats.data_directory import DataDirectory
 from etcdmanager.stored.backups.importing.salvage import DataDirectorySalvager
 from etcdmanager.stored.backups.storage.store import BackupStore
 from etcdmanager.stored.backups.taking.take import BackupParameters, BackupTaker
-from tests.support.etcd_binaries import VERSION, versions_present
+from tests.support.etcd_binaries import VERSION, etcd_binaries, versions_present
 from tests.support.etcd_server import running_etcd
 
 pytestmark = pytest.mark.etcd
@@ -54,14 +55,32 @@ class DamagedMember:
                 await client.put(b"key-%d" % number, b"value-%d" % number)
         return taken.name
 
-    def inspect(self) -> Inspection:
-        return check_files(self.files, read_data_report(self.files), exit_reason="panic")
+    def inspect(self, exit_reason: str = "panic") -> Inspection:
+        return check_files(self.files, read_data_report(self.files), exit_reason=exit_reason, is_stopped=True)
 
     def replay(self) -> TakenBackup:
-        salvager = DataDirectorySalvager(
+        return asyncio.run(self._create_salvager().back_up_log(self._etcd.data_dir, self.backups, self._order))
+
+    def back_up(self) -> TakenBackup:
+        order = replace(self._order, taken_at=self.files.last_write_time())
+        return asyncio.run(self._create_salvager().back_up_stopped(self._etcd.data_dir, order))
+
+    def _create_salvager(self) -> DataDirectorySalvager:
+        return DataDirectorySalvager(
             self.backups, directories=[str(self._etcd.binaries)], scratch=self._scratch, clock=SystemClock(), by="test"
         )
-        return asyncio.run(salvager.back_up_log(self._etcd.data_dir, self.backups, self._order))
+
+
+def restore_one_key(room: Path, version: str) -> None:
+    """Create a data directory from a snapshot with one key."""
+    binaries = etcd_binaries(version)
+    snapshot = room / "snapshot.db"
+    (room / "earlier").mkdir()
+    with running_etcd(room / "earlier", version=version) as etcd:
+        for words in (("put", "restored", "value"), ("snapshot", "save", snapshot)):
+            subprocess.run([binaries / "etcdctl", f"--endpoints={etcd.url}", *words], check=True)
+    tool = binaries / ("etcdctl" if version.startswith("3.4.") else "etcdutl")
+    subprocess.run([tool, "snapshot", "restore", snapshot, f"--data-dir={room / 'data'}"], check=True)
 
 
 @pytest.mark.parametrize("version", versions_present())
@@ -79,8 +98,35 @@ def test_every_write_is_replayed_once_although_a_raft_snapshot_is_newer_than_the
 def test_log_without_a_raft_snapshot_needs_no_backup(tmp_path):
     member = DamagedMember(tmp_path, snapshot_count=1000)
     shutil.rmtree(tmp_path / "store")
+    shutil.rmtree(member.files.snap)
 
+    assert not member.files.lacks_initial_keys()
     assert member.replay().keys == WRITES
+
+
+@pytest.mark.parametrize("version", versions_present())
+def test_log_of_a_restored_cluster_needs_a_backup_even_if_its_raft_snapshot_is_gone(tmp_path, version):
+    restore_one_key(tmp_path, version)
+    member = DamagedMember(tmp_path, version=version, snapshot_count=1000)
+    shutil.rmtree(member.files.snap)
+
+    with pytest.raises(VerificationError, match=f"{member.files.database} is missing"):
+        member.back_up()
+    assert member.replay().keys == 1 + WRITES
+    shutil.rmtree(tmp_path / "store")
+    with pytest.raises(VerificationError, match="does not continue any verified backup"):
+        member.replay()
+
+
+def test_empty_database_from_an_earlier_start_of_etcd_is_damage(tmp_path):
+    member = DamagedMember(tmp_path)
+    member.files.database.unlink()
+    with pytest.raises(AssertionError, match="etcd exited"), running_etcd(tmp_path, version=VERSION):
+        pass
+
+    found = member.inspect(exit_reason="")
+
+    assert (found.database_damage, found.is_replayable) == ("the database has no raft position", True)
 
 
 @pytest.mark.parametrize("change", [{"cluster_id": 7}, {"raft_term": 99}, {"raft_index": 999}], ids=str)
