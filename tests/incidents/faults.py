@@ -23,6 +23,8 @@ from tests.support.members import write_cas
 _USED_BYTES = 1 << 21
 _SMALL_QUOTA_BYTES = 20_000_000
 _STALE_ADDRESS = "10.9.0.9"
+#: purgeFileInterval in server/etcdserver/server.go.
+_PURGE_INTERVAL_SECONDS = 30
 _SNAP = "data/*/member/snap"
 
 Action = Callable[[Cluster, Machine], None]
@@ -363,6 +365,9 @@ def _delete_live(pattern: str) -> Action:
     """Delete files under etcd, and write to it afterwards. Only files that are put back survive the reboot."""
 
     def delete(cluster: Cluster, machine: Machine) -> None:
+        # etcd exits if a purge of old files finds no directory, so the manager can rescue them only between two purges.
+        started = machine.find_process("etcd").create_time()
+        wait_for("a purge", lambda: 3 < (time.time() - started) % _PURGE_INTERVAL_SECONDS < 15)
         run("rm", "-r", *machine.disk.glob(pattern))
         cluster.write(f"after-deletion-{machine.name}", 3)
         wait_for("the files", lambda: all(_find(machine, name) for name in ("snap/db", "snap/*.snap", "wal/*.wal")))
