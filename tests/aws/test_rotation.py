@@ -56,7 +56,8 @@ def launch_worker(cluster: Cluster) -> None:
 def cut_power(cluster: Cluster, name: str, *, after: str) -> None:
     """Cut and restore the power of a machine as soon as the shell condition `after` holds on it."""
     hypervisor = cluster.region.hypervisor
-    hypervisor.machines[name].run(f"until {after}; do sleep 0.2; done", timeout=900)
+    # A worker's turn comes after three control-plane nodes, each of which leaves its load balancers first.
+    hypervisor.machines[name].run(f"until {after}; do sleep 0.2; done", timeout=2400)
     hypervisor.cut_power(name)
     hypervisor.restore_power(name)
 
