@@ -18,21 +18,24 @@ from tests.machines.harness.shell import eventually
 #: A leader first deletes old versions five minutes after it starts.
 pytestmark = [pytest.mark.machine, pytest.mark.slow, pytest.mark.timeout(1200)]
 
-#: This limit is just above what the agents use, so that it catches growth.
-BUDGET_MIB = 160
+#: This limit is just above the agents' anonymous memory, so that it catches growth. The resident part of their
+#: libraries depends on the host.
+BUDGET_MIB = 123
 #: The leader sweeps only probes and the documents that managers rewrite.
 LEFTOVERS = [f"backups/etcd/{cluster}/control/{PROBE_PREFIX}leftover" for cluster in ("main", "events")]
 
 
 def measure_agents(machine: Machine, when: str) -> float:
-    """Print the proportional set size of each agent, and return the sum in MiB."""
-    sizes = {}
-    for unit in UNITS:
-        rollup = machine.run(f"cat /proc/$(systemctl show -p MainPID --value {unit})/smaps_rollup").stdout
-        sizes[unit] = int(rollup.partition("\nPss:")[2].split()[0]) / 1024
-    total = sum(sizes.values())
-    print(f"\n{when}: {total:.1f} MiB;", ", ".join(f"{unit} {size:.1f}" for unit, size in sizes.items()), flush=True)
-    return total
+    """Print the proportional set size of each agent, and return the sum of its anonymous part in MiB."""
+    command = "cat /proc/$(systemctl show -p MainPID --value {})/smaps_rollup"
+    rollups = {unit: machine.run(command.format(unit)).stdout for unit in UNITS}
+    totals = {}
+    for field in ("Pss", "Pss_Anon"):
+        sizes = {unit: int(rollup.partition(f"\n{field}:")[2].split()[0]) / 1024 for unit, rollup in rollups.items()}
+        totals[field] = sum(sizes.values())
+        details = ", ".join(f"{unit} {size:.1f}" for unit, size in sizes.items())
+        print(f"\n{field} {when}: {totals[field]:.1f} MiB; {details}", flush=True)
+    return totals["Pss_Anon"]
 
 
 def test_agents_stay_within_memory_budget_after_deleting_old_versions(executable: Path) -> None:
