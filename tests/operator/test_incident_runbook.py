@@ -158,6 +158,9 @@ def test_runbook_resolves_every_incident(tmp_path: Path, monkeypatch: pytest.Mon
 
 def before_you_start(operator: Operator, group: ManagerGroup, status: Command, doctor: Command) -> None:
     back_up(group)
+    # A new cluster's deltas get their full backup only after a few seconds.
+    write(operator, b"before the incidents")
+    wait_for_deltas(operator)
     operator.repeat(status, shows="main +ok +3/3")
     operator.repeat(doctor, code=DOCTOR_RAN, shows=NOTHING_SEVERE)
 
