@@ -113,6 +113,38 @@ def test_restore_swaps_in_backup_data_and_moves_old_data_to_trash(world: MemberE
     asyncio.run(scenario())
 
 
+def test_restored_member_without_its_database_waits_until_it_is_moved_back(world: MemberEnvironment) -> None:
+    """etcd would replay the log on an empty database, and serve without the restored keys."""
+    snap = world.directory / "etcd-a/data/T2/member/snap"
+
+    async def restore() -> None:
+        async with running_member(world, "etcd-a", "127.0.0.1") as one, one.client() as client:
+            await form_cluster(one)
+            await wait_serving(client)
+            await client.put(b"restored", b"1")
+            prepare = make_prepare_request(await back_up(one), one)
+            await one.handlers.prepare_restore(prepare, HEADER, caller=None, report=ignore_progress)
+            await one.handlers.commit_restore("T2", HEADER, caller=None)
+            await wait_serving(client)
+            await client.put(b"later", b"2")
+
+    async def follow_hint() -> None:
+        async with running_member(world, "etcd-a", "127.0.0.1") as one, one.client() as client:
+            description = await one.handlers.describe()
+            assert description.hold is not None
+            assert description.hold.code == "EM-M3-data-missing"
+            assert not description.process.running
+
+            (world.directory / "elsewhere").rename(snap)
+
+            await wait_serving(client)
+            assert [await read_value(client, key) for key in (b"restored", b"later")] == [b"1", b"2"]
+
+    asyncio.run(restore())
+    snap.rename(world.directory / "elsewhere")
+    asyncio.run(follow_hint())
+
+
 def test_objects_are_kept_only_in_quarantine_and_only_by_the_current_attempt(world: MemberEnvironment) -> None:
     async def scenario() -> None:
         async with (
