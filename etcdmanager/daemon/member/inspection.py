@@ -246,7 +246,8 @@ def check_files(directory: DataDirectory, data: DataReport, *, exit_reason: str,
     if not database_damage and not log_damage and _RECORD_ERROR.search(exit_reason):
         database_damage = "etcd cannot decode a record of the database"
     # etcd replaces a missing database with an empty one, which the rest of the log cannot fill.
-    if is_stopped and not database_damage and not data.applied_index and directory.list_raft_snapshots():
+    is_empty = is_stopped and not database_damage and not data.applied_index
+    if is_empty and (directory.list_raft_snapshots() or directory.lacks_initial_keys()):
         database_damage = "the database has no raft position"
     if database_damage and not log_damage:
         return _check_replay(directory, database_damage)

@@ -152,3 +152,41 @@ def test_cluster_grows_from_one_to_three_on_every_supported_etcd_version(tmp_pat
                     assert str((await client.status()).version) == version
 
         asyncio.run(scenario())
+
+
+@pytest.mark.parametrize(
+    ("version", "damage"),
+    [
+        pytest.param(VERSION, Path.unlink, id="deleted"),
+        *(
+            pytest.param(version, damage, id=f"{version} {name}", marks=pytest.mark.slow)
+            for version, name, damage in (
+                ("3.4.23", "deleted", Path.unlink),
+                ("3.5.30", "overwritten", lambda path: path.write_bytes(path.read_bytes()[:-4] + b"torn")),
+                ("3.6.14", "emptied", lambda path: path.write_bytes(b"")),
+                ("3.7.1", "deleted", Path.unlink),
+            )
+        ),
+    ],
+)
+def test_new_members_get_the_restored_keys_although_the_raft_snapshot_is_lost(tmp_path, version, damage) -> None:
+    with manager_group(tmp_path, 3, version=version) as group:
+
+        async def scenario() -> None:
+            set_member_count(group, 1, version=version)
+            group.start_all()
+            await group.until_written("etcd-a", b"key", b"value")
+            backup = await take_backup(group, "r1")
+            await wait_for_restore(group, queue_restore(group, backup, count=1, version=version))
+            await group.until_written("etcd-a", b"later", b"value")
+            group.kill("etcd-a", etcd=True)
+            for path in group.managers["etcd-a"].data_dir.glob("data/*/member/snap/*.snap"):
+                damage(path)
+
+            group.start("etcd-a")
+            set_member_count(group, 3, version=version)
+            await group.until_healthy(within=120)
+
+            assert [await read_value(group, name) for name in group.names] == [b"value"] * 3
+
+        asyncio.run(scenario())

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 from dataclasses import replace
+from pathlib import Path
 
 from agents.errors import NotFoundError, SpecError
 from agents.values.etcd_limits import find_quota_problem
@@ -20,15 +21,19 @@ from etcdmanager.daemon.member.runtime.dual_stack import find_ipv4_on_same_inter
 from etcdmanager.daemon.member.runtime.process import EtcdRunRecord
 from etcdmanager.daemon.member.runtime.procfs import read_environment
 from etcdmanager.daemon.member.setup import MemberSetup
+from etcdmanager.daemon.member.storage.data_files import read_data_report
 from etcdmanager.daemon.member.storage.disk import MemberDisk
 from etcdmanager.daemon.member.storage.state import ParsedMemberState, StoredState
 from etcdmanager.daemon.member.tls.certificates import CertificateIssuer, CertificatePolicy, EtcdCas
 from etcdmanager.daemon.member.tls.files import EtcdTlsFiles, locate_tls_files
 from etcdmanager.etcd.binaries import EtcdBinaries, EtcdBinaryFinder
 from etcdmanager.peering.messages import EtcdState
+from etcdmanager.stored.backups.formats.data_directory import DataDirectory
 
 #: A variable in etcd's environment that tells later managers which CAs etcd has loaded. etcd ignores it.
 _CA_DIGEST_VARIABLE = "NODE_AGENTS_CA_DIGEST"
+#: The default of etcd 3.6 for the number of entries between two raft snapshots.
+_MAX_SNAPSHOT_COUNT = 10_000
 
 
 class EtcdLaunchPlanner:
@@ -59,7 +64,8 @@ class EtcdLaunchPlanner:
         marker = {_CA_DIGEST_VARIABLE: _compute_ca_digest(self._setup.authorities)}
         settings = self._build_settings(state, binaries.version, self.ensure_certificates(state))
         command = build_etcd_command(settings, self._setup.config.etcd_environment)
-        return binaries, replace(command, environment={**command.environment, **marker})
+        early_snapshot = _plan_early_snapshot(DataDirectory.from_path(Path(settings.data_dir)), binaries.version)
+        return binaries, replace(command, environment={**command.environment, **marker, **early_snapshot})
 
     def list_outdated_settings(self, state: EtcdState, record: EtcdRunRecord, *, is_adopted: bool) -> tuple[str, ...]:
         """Return the names of the settings that a restart of the running etcd would change.
@@ -178,6 +184,16 @@ class EtcdLaunchPlanner:
         recorded = state.cluster.find_node(self._setup.peer_id) if state.cluster else None
         configured = self._setup.node
         return replace(configured, peer_urls=recorded.peer_urls) if recorded is not None else configured
+
+
+def _plan_early_snapshot(directory: DataDirectory, version: Version) -> dict[str, str]:
+    """Return the variables that make etcd replace a lost raft snapshot as soon as it applies an entry.
+
+    Until then, it would send a new member only its log, which lacks the restored keys. etcd 3.7 needs no such file.
+    """
+    if (version.major, version.minor) >= (3, 7) or not directory.lacks_raft_snapshot():
+        return {}
+    return {"ETCD_SNAPSHOT_COUNT": str(min(read_data_report(directory).applied_index, _MAX_SNAPSHOT_COUNT))}
 
 
 def _compute_ca_digest(authorities: EtcdCas | None) -> str:

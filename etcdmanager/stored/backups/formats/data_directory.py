@@ -21,7 +21,8 @@ from agents.host import strict_paths
 from agents.host.child import run_child
 from agents.host.os_errors import translate_os_errors
 from etcdmanager.stored.backups.formats.bolt import read_metadata
-from etcdmanager.stored.backups.formats.wal import starts_from_snapshot
+from etcdmanager.stored.backups.formats.varint import read_varint
+from etcdmanager.stored.backups.formats.wal import crc32c, starts_from_snapshot
 
 #: Size of bbolt's two meta pages at the largest page size that machines use.
 _META_PAGES_BYTES = 2 * (64 << 10)
@@ -61,9 +62,23 @@ class DataDirectory:
 
     def lacks_initial_keys(self) -> bool:
         """Return whether etcd would replay the log on an empty database, and serve without the keys from before it."""
-        with suppress(OSError, IndexError, VerificationError):  # etcd itself rejects an unreadable log.
-            return not self.list_snap_files() and starts_from_snapshot(self.wal)
+        with suppress(OSError, IndexError, VerificationError):  # etcd itself rejects unreadable files.
+            # Raft snapshots have no keys, and etcd skips damaged ones. Only a database can supply the keys.
+            return starts_from_snapshot(self.wal) and not any(self.snap.glob("*.snap.db")) and self._is_database_empty()
         return False
+
+    def lacks_raft_snapshot(self) -> bool:
+        """Return whether etcd would take the log for the whole history, although a snapshot precedes it."""
+        with suppress(OSError, IndexError, VerificationError):
+            return starts_from_snapshot(self.wal) and not any(map(_is_intact, reversed(self.list_raft_snapshots())))
+        return False
+
+    def _is_database_empty(self) -> bool:
+        """Return whether the database is missing or has no raft position, like the one that etcd then creates."""
+        if not strict_paths.exists(self.database) or not self.database.stat().st_size:
+            return True
+        with self.database.open("rb") as file:
+            return not read_metadata(file).consistent_index
 
     def size_bytes(self) -> int:
         """Return the total size of the files that a copy of this data directory needs."""
@@ -91,6 +106,14 @@ class DataDirectory:
         """Return the time of etcd's last write, or None if there is neither a log nor a database."""
         written = [path.stat().st_mtime for path in (*self.list_snap_files(), *self.list_wal_files())]
         return datetime.fromtimestamp(max(written), UTC) if written else None
+
+
+def _is_intact(raft_snapshot: Path) -> bool:
+    """Return whether a *.snap file has data (protobuf field 2) that matches its CRC-32C (field 1)."""
+    content = raft_snapshot.read_bytes()
+    crc, offset = read_varint(content, 1)
+    size, offset = read_varint(content, offset + 1)
+    return size > 0 and crc32c(content[offset:]) == crc
 
 
 async def copy_files(sources: Sequence[Path], target: Path) -> None:

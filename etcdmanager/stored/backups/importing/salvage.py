@@ -185,7 +185,8 @@ class DataDirectorySalvager:
         directory = DataDirectory.from_path(copy)
         if await asyncio.to_thread(directory.lacks_initial_keys):
             raise VerificationError(
-                f"{directory.database} is missing, and the write-ahead log lacks the earlier keys", code="no-etcd-data"
+                f"{directory.database} is missing or empty, and the write-ahead log lacks the earlier keys",
+                code="no-etcd-data",
             )
         stored = await asyncio.to_thread(directory.read_storage_version)
         etcd = find_etcd_for_data(self._finder, parse_data_version(order.spec.etcd_version, stored))

@@ -104,13 +104,36 @@ def test_log_without_a_raft_snapshot_needs_no_backup(tmp_path):
     assert member.replay().keys == WRITES
 
 
-@pytest.mark.parametrize("version", versions_present())
-def test_log_of_a_restored_cluster_needs_a_backup_even_if_its_raft_snapshot_is_gone(tmp_path, version):
-    restore_one_key(tmp_path, version)
-    member = DamagedMember(tmp_path, version=version, snapshot_count=1000)
+def delete_directory(member: DamagedMember, room: Path, version: str) -> None:
     shutil.rmtree(member.files.snap)
 
-    with pytest.raises(VerificationError, match=f"{member.files.database} is missing"):
+
+def truncate_files(member: DamagedMember, room: Path, version: str) -> None:
+    for path in member.files.list_snap_files():
+        path.write_bytes(b"")
+
+
+def delete_snapshots_after_a_failed_start(member: DamagedMember, room: Path, version: str) -> None:
+    """The start leaves an empty database."""
+    member.files.database.unlink()
+    with pytest.raises(AssertionError, match="etcd exited"), running_etcd(room, version=version):
+        pass
+    for path in member.files.list_raft_snapshots():
+        path.unlink()
+
+
+@pytest.mark.parametrize("version", versions_present())
+@pytest.mark.parametrize("lose", [delete_directory, truncate_files, delete_snapshots_after_a_failed_start])
+def test_log_of_a_restored_cluster_needs_a_backup_even_if_its_raft_snapshot_is_gone(tmp_path, version, lose):
+    restore_one_key(tmp_path, version)
+    assert not DataDirectory.from_path(tmp_path / "data").lacks_initial_keys()
+    member = DamagedMember(tmp_path, version=version, snapshot_count=1000)
+    lose(member, tmp_path, version)
+
+    found = member.inspect(exit_reason="")
+    assert found.database_damage
+    assert found.is_replayable
+    with pytest.raises(VerificationError, match=f"{member.files.database} is missing or empty"):
         member.back_up()
     assert member.replay().keys == 1 + WRITES
     shutil.rmtree(tmp_path / "store")
