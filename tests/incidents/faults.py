@@ -176,6 +176,19 @@ def _damage_log(cluster: Cluster, machine: Machine) -> None:
     _overwrite(log, middle, bytes(byte ^ 0xFF for byte in records[middle : middle + 64]))
 
 
+def _shorten_log(cluster: Cluster, machine: Machine) -> None:
+    """Drop the later half of the records, like a disk that ignores fsync. etcd takes it for a torn end, and starts."""
+    (log,) = _find(machine, "wal/*.wal")
+    size = len(_read_used(log).rstrip(b"\0"))
+    kept = size // 2 // 512 * 512
+    _overwrite(log, kept, bytes(size - kept))
+
+
+def _shorten_two_logs(cluster: Cluster, machine: Machine) -> None:
+    """Let two members elect a leader whose log is behind their databases, and keep the third from starting."""
+    (_damage_log if machine is cluster.machines[0] else _shorten_log)(cluster, machine)
+
+
 def _delete(*patterns: str) -> Action:
     return lambda _, machine: run("rm", "-r", *(path for pattern in patterns for path in machine.disk.glob(pattern)))
 
@@ -423,6 +436,7 @@ FAULTS = (
     _disaster("full-volume-damaged-wal", _fill_volume, _write_unrecorded, commands=2),
     _disaster("damaged-state", _damage_state, _write_unrecorded),
     _disaster("damaged-db-intact-wal", _damage_database, _write_unrecorded),
+    _disaster("shortened-wal", _shorten_two_logs, _write_recorded),
     Fault("restored-deleted-one-snap", _delete(_SNAP), "", ("leader",), needs_peers=True, prepare=_restore, commands=1),
     _disaster("restored-deleted-snap", _delete(_SNAP), _restore_and_write),
     _disaster("restored-deleted-snap-and-state", _delete(_SNAP, "state*"), _restore_and_write),

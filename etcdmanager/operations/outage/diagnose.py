@@ -84,7 +84,11 @@ def has_rival_data(report: ClusterReport) -> bool:
     """Return whether a member that the serving cluster cannot use may have writes that this cluster lacks."""
     served = max((status.revision for status in report.cluster.serving_members), default=0)
     outsiders = _find_outsiders(report, classify_members(report.members))
-    return any(m.evidence.side or m.evidence.has_abandoned_writes or m.revision > served for m in outsiders)
+    # A quorum then rests on a member with a shortened log, which votes but skips writes.
+    is_majority_damaged = served > 0 and sum(map(_is_damaged_voter, outsiders)) >= quorum_size(report.cluster.voters)
+    return is_majority_damaged or any(
+        m.evidence.side or m.evidence.has_abandoned_writes or m.revision > served for m in outsiders
+    )
 
 
 def diagnose(report: ClusterReport, store: StoreFacts, now: datetime) -> Outage:
@@ -176,6 +180,10 @@ def _explain_waiting(outage: Outage, members: Sequence[Member]) -> str:
     if outage.repairs:
         return f"{damage}, so do not restore unless the repair fails. recover-from-member lists the copies."
     return f"{damage}, so do not restore yet: etcd may still be starting."
+
+
+def _is_damaged_voter(member: Member) -> bool:
+    return member.status.role == "voter" and member.condition is Condition.BROKEN
 
 
 def _can_regain_quorum(report: ClusterReport, members: Sequence[Member]) -> bool:

@@ -122,6 +122,10 @@ RECOVERIES = {
     ),
     "one rolled back": ([serving("a"), serving("b"), member("c", 50, problem=PANIC)], "replace-member main c"),
     "two rolled back": ([serving("a", 50), serving("b", 50), member("c", problem=PANIC)], "recover-from-member main c"),
+    "quorum that needs a shortened log": (
+        [serving("a", 101), *(replace(member(name, log_damage="x"), role="voter") for name in "bc")],
+        "recover-from-member main a",
+    ),
     "forced survivor that is ahead": (
         [serving("a", 101), member("b", 0, holds="empty"), changed(member("c", 50), side=1)],
         "replace-member main c",
