@@ -184,9 +184,8 @@ def _shorten_log(cluster: Cluster, machine: Machine) -> None:
     _overwrite(log, kept, bytes(size - kept))
 
 
-def _shorten_two_logs(cluster: Cluster, machine: Machine) -> None:
-    """Let two members elect a leader whose log is behind their databases, and keep the third from starting."""
-    (_damage_log if machine is cluster.machines[0] else _shorten_log)(cluster, machine)
+def _shorten_logs_and_lose_one(cluster: Cluster, machine: Machine) -> None:
+    (_lose_machine if machine.name == "etcd-a" else _shorten_log)(cluster, machine)
 
 
 def _delete(*patterns: str) -> Action:
@@ -400,9 +399,9 @@ def _live(name: str, apply: Action, *targets: str, **fields: Any) -> Fault:
     return Fault(name, apply, "", targets=targets or ("leader",), reboots=False, is_live=True, **fields)
 
 
-def _disaster(name: str, apply: Action, prepare: Callable[[Cluster], None], *, commands: int = 1) -> Fault:
-    has_copy = name.endswith("-with-copy")
-    return Fault(name, apply, "", targets=("all",), prepare=prepare, commands=commands, has_secondary_store=has_copy)
+def _disaster(name: str, apply: Action, prepare: Callable[[Cluster], None], **fields: Any) -> Fault:
+    fields = {"commands": 1, "has_secondary_store": name.endswith("-with-copy"), **fields}
+    return Fault(name, apply, "", targets=("all",), prepare=prepare, **fields)
 
 
 def _split(name: str, apply: Action) -> Fault:
@@ -436,7 +435,8 @@ FAULTS = (
     _disaster("full-volume-damaged-wal", _fill_volume, _write_unrecorded, commands=2),
     _disaster("damaged-state", _damage_state, _write_unrecorded),
     _disaster("damaged-db-intact-wal", _damage_database, _write_unrecorded),
-    _disaster("shortened-wal", _shorten_two_logs, _write_recorded),
+    _disaster("shortened-wal", _shorten_log, _write_recorded),
+    _disaster("shortened-wal-lost-machine", _shorten_logs_and_lose_one, _write_recorded, needs_peers=True),
     Fault("restored-deleted-one-snap", _delete(_SNAP), "", ("leader",), needs_peers=True, prepare=_restore, commands=1),
     _disaster("restored-deleted-snap", _delete(_SNAP), _restore_and_write),
     _disaster("restored-deleted-snap-and-state", _delete(_SNAP, "state*"), _restore_and_write),

@@ -83,10 +83,9 @@ def needs_diagnosis(report: ClusterReport, now: datetime) -> bool:
 def has_rival_data(report: ClusterReport) -> bool:
     """Return whether a member that the serving cluster cannot use may have writes that this cluster lacks."""
     served = max((status.revision for status in report.cluster.serving_members), default=0)
-    outsiders = _find_outsiders(report, classify_members(report.members))
-    # A quorum then rests on a member with a shortened log, which votes but skips writes.
-    is_majority_damaged = served > 0 and sum(map(_is_damaged_voter, outsiders)) >= quorum_size(report.cluster.voters)
-    return is_majority_damaged or any(
+    members = classify_members(report.members)
+    outsiders = _find_outsiders(report, members)
+    return _has_damaged_quorum(report, members) or any(
         m.evidence.side or m.evidence.has_abandoned_writes or m.revision > served for m in outsiders
     )
 
@@ -182,8 +181,13 @@ def _explain_waiting(outage: Outage, members: Sequence[Member]) -> str:
     return f"{damage}, so do not restore yet: etcd may still be starting."
 
 
-def _is_damaged_voter(member: Member) -> bool:
-    return member.status.role == "voter" and member.condition is Condition.BROKEN
+def _has_damaged_quorum(report: ClusterReport, members: Sequence[Member]) -> bool:
+    """Return whether the raft leader's log was cut short, and so were the logs of those that elected it.
+
+    They serve reads, but skip each write at an index that their databases have already passed.
+    """
+    leaders = (m for m in members if m.name == report.cluster.raft_leader and m.evidence.is_running)
+    return report.cluster.has_quorum and any(m.inspection.log_damage and not m.status.serves for m in leaders)
 
 
 def _can_regain_quorum(report: ClusterReport, members: Sequence[Member]) -> bool:
@@ -218,7 +222,7 @@ def _has_better_source(report: ClusterReport, members: Sequence[Member], sources
     is_behind = any(m.name in current and m.revision > served and m.evidence.listed_members > 1 for m in outsiders)
     is_best = any(m.name == source.name for m in serving for source in sources[:1])
     is_displacing = len(serving) + is_best <= len(outsiders) or current.isdisjoint(m.name for m in serving)
-    return has_rival_data(report) and (is_behind or is_displacing)
+    return _has_damaged_quorum(report, members) or (has_rival_data(report) and (is_behind or is_displacing))
 
 
 def _advise_without_store(outage: Outage, report: ClusterReport, error: str) -> Outage:

@@ -122,10 +122,6 @@ RECOVERIES = {
     ),
     "one rolled back": ([serving("a"), serving("b"), member("c", 50, problem=PANIC)], "replace-member main c"),
     "two rolled back": ([serving("a", 50), serving("b", 50), member("c", problem=PANIC)], "recover-from-member main c"),
-    "quorum that needs a shortened log": (
-        [serving("a", 101), *(replace(member(name, log_damage="x"), role="voter") for name in "bc")],
-        "recover-from-member main a",
-    ),
     "forced survivor that is ahead": (
         [serving("a", 101), member("b", 0, holds="empty"), changed(member("c", 50), side=1)],
         "replace-member main c",
@@ -290,3 +286,18 @@ def test_refusal_that_says_nothing_about_the_source_does_not_advise_a_worse_one(
     with pytest.raises(RefusedError) as raised, collect.suggesting_next_source(None, "etcd-1"):
         raise RefusedError("refused", code=code, hint="repair the machine")
     assert raised.value.hint == "repair the machine"
+
+
+@pytest.mark.parametrize(
+    ("raft_leader", "third", "command"),
+    [
+        ("b", serving("c"), "recover-from-member main a"),
+        ("b", lost("c"), "recover-from-member main a"),
+        ("a", serving("c"), "replace-member main b"),
+    ],
+)
+def test_shortened_log_needs_a_recovery_only_if_it_has_won_an_election(raft_leader, third, command):
+    report = report_on(serving("a", 101), member("b", log_damage="x"), third)
+    report = replace(report, cluster=replace(report.cluster, raft_leader=raft_leader))
+
+    assert diagnose(report, STORE, NOW).next_step.command == f"etcd-manager {command}"
