@@ -229,15 +229,12 @@ def _probe_link(name: str, url: str, tls: EtcdTlsFiles | None) -> PeerLink:
 
 def check_files(directory: DataDirectory, data: DataReport, *, exit_reason: str, is_stopped: bool) -> Inspection:
     """Return the damage and the length of the log. Every page of the database is read if etcd has exited."""
-    try:
-        last_index = read_log_end(directory.wal).index
-        log_damage = "" if directory.list_wal_files() else "the write-ahead log is missing"
-    except READ_ERRORS as error:
-        last_index = 0
-        log_damage = f"the write-ahead log is unreadable ({error})"
+    last_index, log_damage = _check_log_end(directory)
     if not log_damage and _LOG_ERROR.search(exit_reason):
         log_damage = "etcd rejects the write-ahead log"
     elif not log_damage and data.applied_index and "failed to recover v3 backend" in exit_reason:
+        if (replay := _check_replay(directory, "the database is older than the last raft snapshot")).is_replayable:
+            return replay
         log_damage = "the write-ahead log does not continue from the database"
     elif not log_damage and last_index < data.applied_index:
         log_damage = f"the write-ahead log ends at entry {last_index}, but the database is at {data.applied_index}"
@@ -258,6 +255,14 @@ def check_files(directory: DataDirectory, data: DataReport, *, exit_reason: str,
         unapplied_entries=last_index - data.applied_index,
         last_index=last_index,
     )
+
+
+def _check_log_end(directory: DataDirectory) -> tuple[int, str]:
+    """Return the index of the log's last entry, and the damage that reading it has shown."""
+    try:
+        return read_log_end(directory.wal).index, "" if directory.list_wal_files() else "the write-ahead log is missing"
+    except READ_ERRORS as error:
+        return 0, f"the write-ahead log is unreadable ({error})"
 
 
 def _check_replay(directory: DataDirectory, database_damage: str) -> Inspection:

@@ -454,7 +454,7 @@ def _block_if_cannot_start(view: MemberView) -> MemberStep | None:
     # The first start deletes a directory without a log, so that directory must have no keys.
     is_first_start = state.joining or (state.new_cluster and (view.data is None or view.data.revision <= 1))
     if view.lacks_initial_keys or (token not in view.logged_tokens and not is_first_start):
-        location = " (it is in data-trashcan/)" if token in view.trash else ""
+        location = " (it is in data-trashcan/)" if token in view.trash and not view.lacks_initial_keys else ""
         reason = f"the data of cluster {token} is missing{location}, although this member had data before"
         hint = (
             "the member is never started with an empty data directory; move the data back to data/, "

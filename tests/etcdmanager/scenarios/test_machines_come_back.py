@@ -190,3 +190,27 @@ def test_new_members_get_the_restored_keys_although_the_raft_snapshot_is_lost(tm
             assert [await read_value(group, name) for name in group.names] == [b"value"] * 3
 
         asyncio.run(scenario())
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("version", ["3.5.30", "3.6.14"])
+def test_lost_raft_snapshot_is_replaced_before_an_election(tmp_path: Path, version: str) -> None:
+    """A new leader sends its log at once to a learner that is already waiting."""
+    with manager_group(tmp_path, 3, version=version) as group:
+
+        async def scenario() -> None:
+            group.start_all()
+            await group.until_healthy()
+            backup = await take_backup(group, "r1")
+            await wait_for_restore(group, queue_restore(group, backup, version=version))
+            await group.until_written("etcd-a", b"key", b"value")
+            for name in group.names:
+                group.kill(name, etcd=True)
+            (snapshot,) = group.managers["etcd-a"].data_dir.glob("data/*/member/snap/*.snap")
+            snapshot.unlink()
+
+            group.start("etcd-a")
+
+            await group.until(lambda: any(snapshot.parent.glob("*.snap")))
+
+        asyncio.run(scenario())

@@ -187,13 +187,15 @@ class EtcdLaunchPlanner:
 
 
 def _plan_early_snapshot(directory: DataDirectory, version: Version) -> dict[str, str]:
-    """Return the variables that make etcd replace a lost raft snapshot as soon as it applies an entry.
+    """Return the variables that make etcd replace a lost raft snapshot while it replays its log.
 
     Until then, it would send a new member only its log, which lacks the restored keys. etcd 3.7 needs no such file.
     """
     if (version.major, version.minor) >= (3, 7) or not directory.lacks_raft_snapshot():
         return {}
-    return {"ETCD_SNAPSHOT_COUNT": str(min(read_data_report(directory).applied_index, _MAX_SNAPSHOT_COUNT))}
+    # The replay ends at the log's commit index, which may be a little behind the database.
+    count = max(1, read_data_report(directory).applied_index // 2)
+    return {"ETCD_SNAPSHOT_COUNT": str(min(count, _MAX_SNAPSHOT_COUNT))}
 
 
 def _compute_ca_digest(authorities: EtcdCas | None) -> str:

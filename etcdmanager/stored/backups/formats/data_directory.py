@@ -21,7 +21,7 @@ from agents.host import strict_paths
 from agents.host.child import run_child
 from agents.host.os_errors import translate_os_errors
 from etcdmanager.stored.backups.formats.bolt import read_metadata
-from etcdmanager.stored.backups.formats.varint import read_varint
+from etcdmanager.stored.backups.formats.varint import encode_varint, encode_varint_fields, read_varint
 from etcdmanager.stored.backups.formats.wal import crc32c, starts_from_snapshot
 
 #: Size of bbolt's two meta pages at the largest page size that machines use.
@@ -64,7 +64,7 @@ class DataDirectory:
         """Return whether etcd would replay the log on an empty database, and serve without the keys from before it."""
         with suppress(OSError, IndexError, VerificationError):  # etcd itself rejects unreadable files.
             # Raft snapshots have no keys, and etcd skips damaged ones. Only a database can supply the keys.
-            return starts_from_snapshot(self.wal) and not any(self.snap.glob("*.snap.db")) and self._is_database_empty()
+            return starts_from_snapshot(self.wal) and self._is_database_empty() and not self._has_received_database()
         return False
 
     def lacks_raft_snapshot(self) -> bool:
@@ -72,6 +72,11 @@ class DataDirectory:
         with suppress(OSError, IndexError, VerificationError):
             return starts_from_snapshot(self.wal) and not any(map(_is_intact, reversed(self.list_raft_snapshots())))
         return False
+
+    def _has_received_database(self) -> bool:
+        """Return whether etcd would install a leader's INDEX.snap.db, which it finds through TERM-INDEX.snap."""
+        received = (path.name.removesuffix(".db") for path in self.snap.glob("*.snap.db"))
+        return any(_is_intact(path) for name in received for path in self.snap.glob(f"*-{name}"))
 
     def _is_database_empty(self) -> bool:
         """Return whether the database is missing or has no raft position, like the one that etcd then creates."""
@@ -109,11 +114,13 @@ class DataDirectory:
 
 
 def _is_intact(raft_snapshot: Path) -> bool:
-    """Return whether a *.snap file has data (protobuf field 2) that matches its CRC-32C (field 1)."""
-    content = raft_snapshot.read_bytes()
-    crc, offset = read_varint(content, 1)
-    size, offset = read_varint(content, offset + 1)
-    return size > 0 and crc32c(content[offset:]) == crc
+    """Return whether etcd would load a *.snap file: a protobuf message of a CRC-32C and the data that it covers."""
+    with suppress(OSError):
+        content = raft_snapshot.read_bytes()
+        size, offset = read_varint(content, read_varint(content, 1)[1] + 1)
+        header = encode_varint_fields({1: crc32c(content[offset:])}) + b"\x12" + encode_varint(len(content) - offset)
+        return size > 0 and content[:offset] == header
+    return False
 
 
 async def copy_files(sources: Sequence[Path], target: Path) -> None:

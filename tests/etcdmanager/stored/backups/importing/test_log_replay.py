@@ -113,6 +113,10 @@ def truncate_files(member: DamagedMember, room: Path, version: str) -> None:
         path.write_bytes(b"")
 
 
+def leave_only_a_stray_database(member: DamagedMember, room: Path, version: str) -> None:
+    member.files.database.rename(member.files.snap / f"{99:016x}.snap.db")
+
+
 def delete_snapshots_after_a_failed_start(member: DamagedMember, room: Path, version: str) -> None:
     """The start leaves an empty database."""
     member.files.database.unlink()
@@ -123,7 +127,9 @@ def delete_snapshots_after_a_failed_start(member: DamagedMember, room: Path, ver
 
 
 @pytest.mark.parametrize("version", versions_present())
-@pytest.mark.parametrize("lose", [delete_directory, truncate_files, delete_snapshots_after_a_failed_start])
+@pytest.mark.parametrize(
+    "lose", [delete_directory, truncate_files, leave_only_a_stray_database, delete_snapshots_after_a_failed_start]
+)
 def test_log_of_a_restored_cluster_needs_a_backup_even_if_its_raft_snapshot_is_gone(tmp_path, version, lose):
     restore_one_key(tmp_path, version)
     assert not DataDirectory.from_path(tmp_path / "data").lacks_initial_keys()
@@ -139,6 +145,47 @@ def test_log_of_a_restored_cluster_needs_a_backup_even_if_its_raft_snapshot_is_g
     shutil.rmtree(tmp_path / "store")
     with pytest.raises(VerificationError, match="does not continue any verified backup"):
         member.replay()
+
+
+def test_database_that_a_leader_has_sent_supplies_the_keys(tmp_path):
+    restore_one_key(tmp_path, VERSION)
+    files = DataDirectory.from_path(tmp_path / "data")
+    files.database.rename(files.snap / f"{1:016x}.snap.db")
+
+    assert not files.lacks_initial_keys()
+    with running_etcd(tmp_path, version=VERSION):
+        assert not any(files.snap.glob("*.snap.db"))
+
+
+def test_raft_snapshot_counts_as_lost_if_any_byte_is_damaged_or_it_is_unreadable(tmp_path):
+    restore_one_key(tmp_path, VERSION)
+    files = DataDirectory.from_path(tmp_path / "data")
+    (path,) = files.list_raft_snapshots()
+    content = path.read_bytes()
+    assert not files.lacks_raft_snapshot()
+
+    for offset, byte in enumerate(content):
+        path.write_bytes(content[:offset] + bytes([byte ^ 1]) + content[offset + 1 :])
+        assert files.lacks_raft_snapshot(), offset
+    path.unlink()
+    path.mkdir()
+    assert files.lacks_raft_snapshot()
+
+
+def test_log_is_replayed_if_the_database_is_older_than_the_last_raft_snapshot(tmp_path):
+    with running_etcd(tmp_path, version=VERSION) as etcd:
+        pass
+    older = DataDirectory.from_path(etcd.data_dir).database.read_bytes()
+    member = DamagedMember(tmp_path)
+    member.files.database.write_bytes(older)
+    with pytest.raises(AssertionError, match="etcd exited"), running_etcd(tmp_path, version=VERSION):
+        pass
+
+    log = (tmp_path / "etcd.log").read_text().splitlines()
+    found = member.inspect(exit_reason=next(line for line in log if line.startswith("panic:")))
+
+    assert (found.database_damage, found.is_replayable) == ("the database is older than the last raft snapshot", True)
+    assert member.replay().keys == WRITES
 
 
 def test_empty_database_from_an_earlier_start_of_etcd_is_damage(tmp_path):
