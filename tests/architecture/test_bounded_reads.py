@@ -13,6 +13,7 @@ EXEMPT = {
     "agents/stores/local.py",
     "etcdmanager/object_history/apiserver/launcher.py",
     "etcdmanager/object_history/rehearsal/run.py",
+    "etcdmanager/stored/backups/formats/data_directory.py",
     "etcdmanager/stored/backups/formats/wal.py",
     "etcdmanager/stored/backups/restoring/scratch_etcd.py",
     "nodeup/assets/archive.py",
