@@ -151,6 +151,7 @@ def test_database_that_a_leader_has_sent_supplies_the_keys(tmp_path):
     restore_one_key(tmp_path, VERSION)
     files = DataDirectory.from_path(tmp_path / "data")
     files.database.rename(files.snap / f"{1:016x}.snap.db")
+    files.database.touch()
 
     assert not files.lacks_initial_keys()
     with running_etcd(tmp_path, version=VERSION):
