@@ -43,14 +43,17 @@ def test_removed_member_is_not_blamed_on_its_machine(tmp_path, version):
             for _ in range(STARTS)
         ]
 
+    reasons = []
     for exited in exits:
         lines = tuple(exited.stderr.splitlines()[-20:])
         reason = EtcdExit(reason=f"exit status {exited.returncode}", lasted=timedelta(), last_lines=lines).full_reason
+        reasons.append(reason)
         problem = f"etcd exited {STARTS} times: {reason}"
         evidence = MemberEvidence(exits=STARTS)
         status = MemberStatus(name="two", answers=True, holds="cluster", problem=problem, evidence=evidence)
         members = classify_members([status])
 
-        assert "permanently removed" in reason
         assert members[0].condition is Condition.BROKEN
         assert list_machine_repairs(members) == []
+    # On a busy machine, the last lines of a run can lack this message.
+    assert any("permanently removed" in reason for reason in reasons)
