@@ -281,6 +281,19 @@ def _restore_and_write(cluster: Cluster) -> None:
     _write_unrecorded(cluster)
 
 
+def _outdate_database(cluster: Cluster) -> None:
+    """Copy each database, and then write until etcd has taken a later raft snapshot."""
+    for machine in cluster.running:
+        with machine.frozen():
+            shutil.copy(*_find(machine, "snap/db"), machine.home / "older-db")
+    cluster.write("after-copy", 55)
+    _write_unrecorded(cluster)
+
+
+def _put_back_older_database(cluster: Cluster, machine: Machine) -> None:
+    shutil.copy(machine.home / "older-db", *_find(machine, "snap/db"))
+
+
 def _fill_volume(cluster: Cluster, machine: Machine) -> None:
     """Damage the log, and leave too little space to check a backup."""
     _damage_log(cluster, machine)
@@ -435,6 +448,7 @@ FAULTS = (
     _disaster("full-volume-damaged-wal", _fill_volume, _write_unrecorded, commands=2),
     _disaster("damaged-state", _damage_state, _write_unrecorded),
     _disaster("damaged-db-intact-wal", _damage_database, _write_unrecorded),
+    _disaster("older-db-intact-wal", _put_back_older_database, _outdate_database),
     _disaster("shortened-wal", _shorten_log, _write_recorded),
     _disaster("shortened-wal-lost-machine", _shorten_logs_and_lose_one, _write_recorded, needs_peers=True),
     Fault("restored-deleted-one-snap", _delete(_SNAP), "", ("leader",), needs_peers=True, prepare=_restore, commands=1),
