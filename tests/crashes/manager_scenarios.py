@@ -338,6 +338,12 @@ def _has_members(count: int) -> Callable[[ManagerGroup], Awaitable[bool]]:
     return has_members
 
 
+async def _has_shrunk(group: ManagerGroup) -> bool:
+    """Return whether one member is left, and the others have given up their data, which may be several rounds later."""
+    holders = [manager for manager in group.managers.values() if any(manager.data_dir.glob("data/*"))]
+    return len(holders) == 1 and await _has_members(1)(group)
+
+
 STAGES: Mapping[str, ScenarioFactory] = {
     "etcd-manager: formation": ManagerTask(members=0, is_done=_is_serving_and_backed_up),
     "etcd-manager: backup": ManagerTask(ask=_request_backup, is_done=_has_backup_response),
@@ -353,6 +359,6 @@ STAGES: Mapping[str, ScenarioFactory] = {
     "etcd-manager: upgrade": ManagerTask(ask=lambda group: _write_spec(group, 1, NEWER_VERSION), is_done=_is_upgraded),
     "etcd-manager: growing": ManagerTask(managers=3, ask=lambda group: _write_spec(group, 3), is_done=_has_members(3)),
     "etcd-manager: shrinking": ManagerTask(
-        managers=3, members=3, ask=lambda group: _write_spec(group, 1), is_done=_has_members(1)
+        managers=3, members=3, ask=lambda group: _write_spec(group, 1), is_done=_has_shrunk
     ),
 }
