@@ -339,7 +339,7 @@ def _has_members(count: int) -> Callable[[ManagerGroup], Awaitable[bool]]:
 
 
 async def _has_shrunk(group: ManagerGroup) -> bool:
-    """Return whether one member is left, and the others have given up their data, which may be several rounds later."""
+    """Return whether one member is left and no other machine has etcd data outside its trash."""
     holders = [manager for manager in group.managers.values() if any(manager.data_dir.glob("data/*"))]
     return len(holders) == 1 and await _has_members(1)(group)
 

@@ -286,7 +286,7 @@ def _outdate_database(cluster: Cluster) -> None:
     for machine in cluster.running:
         with machine.frozen():
             shutil.copy(*_find(machine, "snap/db"), machine.home / "older-db")
-    cluster.write("after-copy", 55)
+    cluster.write("after-copy", 55)  # Machine.configure sets ETCD_SNAPSHOT_COUNT to 50.
     _write_unrecorded(cluster)
 
 
