@@ -3,8 +3,8 @@
 The upstream binary is not part of this project. GO_ETCD_MANAGER must name an unmodified build.
 
 Its hard-coded paths determine how it is run. Without a volume provider, it reads its ID from `<data-dir>/myid`, finds
-peers in /tmp/discovery, and searches for etcd below /opt and /tmp. The last two are shared by the whole machine, so
-only one group runs at a time. As in kops' pod, killing the manager also kills its etcd.
+peers in /tmp/discovery, and searches for etcd below /opt. The whole machine shares /tmp/discovery, so only one group
+runs at a time. As in kops' pod, the manager has its own /opt, and killing the manager also kills its etcd.
 """
 
 from __future__ import annotations
@@ -36,6 +36,7 @@ RESTORES_WITH = "3.5.30"
 #: Seconds between backups, and between polls of /tmp/discovery. They are short because tests wait for both.
 BACKUP_INTERVAL = 20
 DISCOVERY_INTERVAL = 5
+_WITH_OWN_OPT = ("unshare", "--mount", "--map-root-user", "sh", "-c", 'mount --bind "$0" /opt && exec "$@"')
 
 
 def require_upstream_binary(variable: str) -> str:
@@ -56,7 +57,8 @@ class MixedGroup:
     """A manager group in which some members run upstream etcd-manager. `group` handles everything else."""
 
     group: ManagerGroup
-    program: str
+    #: The command that starts upstream etcd-manager.
+    program: tuple[str, ...]
     #: The members that run upstream etcd-manager at their next start.
     go: frozenset[str]
     #: The backup interval in seconds for upstream managers that are started from now on.
@@ -81,7 +83,7 @@ class MixedGroup:
         (data / "myid").write_text(name)
         address = group.address(name)
         argv = [
-            self.program,
+            *self.program,
             f"--cluster-name={CLUSTER}",
             f"--backup-store={group.store_url}",
             f"--backup-interval={self.backup_interval}s",
@@ -98,6 +100,8 @@ class MixedGroup:
         ]
         # Upstream passes every ETCD_ variable on to etcd.
         environment = {key: value for key, value in os.environ.items() if not key.startswith("ETCD_")}
+        # A killed manager leaves its temporary snapshots behind.
+        environment["TMPDIR"] = str(group.directory)
         with (group.directory / f"{name}.log").open("ab") as log:
             process = subprocess.Popen(
                 argv, stdout=log, stderr=subprocess.STDOUT, env=environment, start_new_session=True
@@ -177,10 +181,10 @@ def mixed_group(
     )
     with (
         _lock_discovery_directory(),
-        _link_etcd_for_upstream(version),
         manager_group(directory, count, version=version, store_url=store_url, extra=flags) as group,
     ):
-        mixed = MixedGroup(group=group, program=program, go=go)
+        opt = _link_etcd_for_upstream(directory / "upstream-opt", version)
+        mixed = MixedGroup(group=group, program=(*_WITH_OWN_OPT, str(opt), program), go=go)
         try:
             yield mixed
         finally:
@@ -208,18 +212,12 @@ def _lock_discovery_directory() -> Iterator[None]:
                 (DISCOVERY / name).unlink(missing_ok=True)
 
 
-@contextlib.contextmanager
-def _link_etcd_for_upstream(version: str) -> Iterator[None]:
-    """Link the test etcd binaries below /tmp, unless upstream can already find them."""
-    links: list[Path] = []
-    try:
-        for wanted in sorted({version, RESTORES_WITH}):
-            binaries, link = etcd_binaries(wanted), Path(f"/tmp/etcd-v{wanted}")
-            if not any(Path(found, link.name).is_dir() for found in ("/opt", "/tmp")):
-                link.unlink(missing_ok=True)
-                link.symlink_to(binaries)
-                links.append(link)
-        yield
-    finally:
-        for link in links:
-            link.unlink()
+def _link_etcd_for_upstream(directory: Path, version: str) -> Path:
+    """Create and return the directory that upstream sees as /opt.
+
+    Links in the machine's own /opt or /tmp would outlive a killed run, and other tests need a machine without etcd.
+    """
+    directory.mkdir()
+    for wanted in {version, RESTORES_WITH}:
+        (directory / f"etcd-v{wanted}").symlink_to(etcd_binaries(wanted))
+    return directory
