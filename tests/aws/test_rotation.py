@@ -93,7 +93,8 @@ def test_rotation_survives_power_cuts_and_joining_workers(workstation: Workstati
     join = partial(launch_worker, cluster)
     for name in ("kept", "deleted"):
         cluster.api.request("POST", SECRETS, {"metadata": {"name": name}, "data": PASSWORD})
-    run("etcd-manager", "backup-now")
+    # The rotation takes more than an hour, after which retention may delete a backup that is not pinned.
+    run("etcd-manager", "backup-now", "--keep=1d")
     workstation.old_backup = run("etcd-manager", "verify-backup", "--encrypted-with").splitlines()[-1].split()[0]
     cluster.api.request("DELETE", f"{SECRETS}/deleted")
     old_admin = workstation.kubeconfig.with_name("old")
