@@ -160,6 +160,7 @@ def test_corrupt_alarm_is_cleared_after_member_is_replaced_following_runbook(
                 code, out = await etcd_manager("backup-now", "--member", name)
                 assert code == ExitCode.OK, out
                 taken[name] = re.search(r"created backup (\S+)", out)[1]
+                assert f"of {name}, pinned until " in out
             # The leader marks the diverged member's backup after its next comparison.
             await group.until(lambda: not group.backups.read_manifest(taken[corrupted]).is_verified)
             assert group.backups.read_manifest(taken[good]).is_verified

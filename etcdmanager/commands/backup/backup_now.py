@@ -32,6 +32,8 @@ from etcdmanager.operations.target.target import Target
 from etcdmanager.stored.backups.storage.store import BackupStore
 
 _STALL_TIMEOUT = "10m"
+#: A member without quorum can have writes that no delta has, so its backup may be their only copy.
+_KEEP_MEMBER_BACKUP = "30d"
 
 HELP = HelpPage(
     examples="""
@@ -51,8 +53,8 @@ def configure(parser: argparse.ArgumentParser) -> None:
         default="",
         metavar="NAME",
         help=(
-            "back up this member's local data, even without quorum; the result becomes the latest backup (default: "
-            "any member)"
+            "back up this member's local data, even without quorum; the result becomes the latest backup, and is "
+            f"pinned for {_KEEP_MEMBER_BACKUP} unless --keep is given (default: any member)"
         ),
     )
     parser.add_argument("--label", default="", help="describe the purpose of the backup; shown by list-backups -o wide")
@@ -82,6 +84,8 @@ def run(arguments: argparse.Namespace) -> None:
     """Request a backup and wait for it unless --no-wait is given."""
     timeout = parse_human_duration(_STALL_TIMEOUT if arguments.timeout is None else arguments.timeout)
     etcd, keep = _parse_etcd_and_keep(arguments)
+    if arguments.member and keep is None:
+        keep = _KEEP_MEMBER_BACKUP
     until = parse_pin_expiry(keep or "", where="--keep")
     target = resolve_target(arguments, etcd)
     require_cluster(target.store)  # Fail early so that nothing is written to a mistyped store URL.

@@ -441,3 +441,16 @@ def test_backup_of_single_member_is_requested_unless_it_is_unknown_or_down(
     assert [(request.member, request.label) for request in asked] == (
         [("etcd-b", "of etcd-b")] if code == ExitCode.OK else []
     )
+
+
+@pytest.mark.parametrize(("options", "days"), [((), 30), (("--keep", "2d"), 2), (("--keep",), None)])
+def test_backup_of_single_member_is_pinned_because_no_delta_may_have_its_writes(
+    run: Run, store: LocalStore, options: Sequence[str], days: int | None
+) -> None:
+    store.write("control/_status.json", build_status_document(*HEALTHY_MEMBERS, told_at=datetime.now(UTC)))
+
+    assert run("backup-now", "--member", "etcd-b", "--no-wait", *options)[0] == ExitCode.OK
+
+    (request,) = ControlStore(store).observe().requests
+    assert request.keep
+    assert (request.keep_until and round((request.keep_until - request.requested_at) / timedelta(days=1))) == days
