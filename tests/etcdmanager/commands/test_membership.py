@@ -444,7 +444,7 @@ def test_backup_of_single_member_is_requested_unless_it_is_unknown_or_down(
 
 
 @pytest.mark.parametrize(("options", "days"), [((), 30), (("--keep", "2d"), 2), (("--keep",), None)])
-def test_backup_of_single_member_is_pinned_because_no_delta_may_have_its_writes(
+def test_backup_of_single_member_is_pinned_for_30_days_unless_keep_is_given(
     run: Run, store: LocalStore, options: Sequence[str], days: int | None
 ) -> None:
     store.write("control/_status.json", build_status_document(*HEALTHY_MEMBERS, told_at=datetime.now(UTC)))
