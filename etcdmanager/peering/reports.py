@@ -7,6 +7,8 @@ from datetime import timedelta
 
 WAL_FSYNC = "WAL fsync"
 BACKEND_COMMIT = "backend commit"
+#: The only `database_damage` with which the database is still a copy of the data.
+OUTDATED_DATABASE = "the database is older than the last raft snapshot"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -47,3 +47,30 @@ def test_failed_recovery_prints_the_next_source(tmp_path):
         operator.run(find_printed_command(failure, "Next:"))
 
         assert asyncio.run(read_value(group, "etcd-a")) == b"in a delta"
+
+
+@pytest.mark.etcd
+@pytest.mark.slow
+def test_outdated_database_is_recovered_if_its_log_continues_no_backup(tmp_path):
+    store = tmp_path / CLUSTER / "backups/etcd/main"
+    environment = {"ETCD_SNAPSHOT_COUNT": "5"}
+    with manager_group(tmp_path / "main", 1, store_url=f"file://{store}", environment=environment) as group:
+        group.start_all()
+        asyncio.run(group.until_recorded("etcd-a", b"key", b"only on the disk"))
+        group.shut_down("etcd-a")
+        (database,) = group.managers["etcd-a"].data_dir.glob("data/*/member/snap/db")
+        older = database.read_bytes()
+        group.start("etcd-a")
+        for _ in range(15):
+            asyncio.run(group.until_written("etcd-a", b"later", b"value"))
+        group.kill("etcd-a", etcd=True)
+        database.write_bytes(older)
+        for path in set(store.iterdir()) - {store / "control"}:
+            shutil.rmtree(path)
+        group.start("etcd-a")
+        operator = Operator(group=group, cluster=CLUSTER)
+
+        status = operator.repeat(Command("etcd-manager status"), code=ExitCode.FINDING, shows="its database is usable")
+        operator.run(find_printed_command(status, "  Next:"))
+
+        assert asyncio.run(read_value(group, "etcd-a")) == b"only on the disk"

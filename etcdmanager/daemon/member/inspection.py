@@ -34,7 +34,7 @@ from etcdmanager.daemon.member.tls.files import EtcdTlsFiles
 from etcdmanager.etcd.log_line import extract_log_message
 from etcdmanager.peering.health import is_healthy
 from etcdmanager.peering.messages import MemberDescription, PeerInfo
-from etcdmanager.peering.reports import DataReport, Inspection, PeerLink, TrashedData
+from etcdmanager.peering.reports import OUTDATED_DATABASE, DataReport, Inspection, PeerLink, TrashedData
 from etcdmanager.stored.backups.formats.bolt import open_bolt, read_metadata
 from etcdmanager.stored.backups.formats.data_directory import DataDirectory
 from etcdmanager.stored.backups.formats.wal import read_log_end, read_log_terms
@@ -233,7 +233,7 @@ def check_files(directory: DataDirectory, data: DataReport, *, exit_reason: str,
     if not log_damage and _LOG_ERROR.search(exit_reason):
         log_damage = "etcd rejects the write-ahead log"
     elif not log_damage and data.applied_index and "failed to recover v3 backend" in exit_reason:
-        if (replay := _check_replay(directory, "the database is older than the last raft snapshot")).is_replayable:
+        if (replay := _check_replay(directory, _check_database(directory) or OUTDATED_DATABASE)).is_replayable:
             return replay
         log_damage = "the write-ahead log does not continue from the database"
     elif not log_damage and last_index < data.applied_index:

@@ -9,6 +9,7 @@ from enum import IntEnum
 
 from agents.values.counts import count_of
 from etcdmanager.operations.outage.members import Member, parse_id
+from etcdmanager.peering.reports import OUTDATED_DATABASE
 
 #: The name of the newest backup with its deltas, which is the `restore-backup` option that selects them.
 LATEST = "--at latest"
@@ -173,7 +174,7 @@ def _build_source(member: Member, members: Sequence[Member], stored: Sequence[So
         description = "etcd is responding"
     elif not member.revision:
         description = "has data on disk, but etcd is not responding"
-    elif member.inspection.log_damage:
+    elif member.inspection.log_damage or member.inspection.database_damage:
         description = "only its database is usable"
     else:
         description = "its database opens"
@@ -192,7 +193,8 @@ def _build_source(member: Member, members: Sequence[Member], stored: Sequence[So
     peers = [m for m in members if m.cluster_id == member.cluster_id and m.evidence.side == member.evidence.side]
     if any(peer.status.serves for peer in peers):
         return None
-    return _bound_replay(source, member.inspection.replay_start, peers, stored)
+    database = replace(source, raft_index=0) if member.inspection.database_damage == OUTDATED_DATABASE else None
+    return _bound_replay(source, member.inspection.replay_start, peers, stored) or database
 
 
 def _bound_replay(source: Source, start: int, peers: Sequence[Member], stored: Sequence[Source]) -> Source | None:

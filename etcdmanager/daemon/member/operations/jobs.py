@@ -43,6 +43,7 @@ from etcdmanager.etcd.client import EtcdClient
 from etcdmanager.etcd.disk_space import need_to_defragment, require_space
 from etcdmanager.peering import messages as m
 from etcdmanager.peering.kept import ATTEMPT_KEY, KeepLatestRequest, KeptObjects
+from etcdmanager.peering.reports import OUTDATED_DATABASE
 from etcdmanager.peering.work import WorkKind
 from etcdmanager.stored.backups.formats.data_directory import DataDirectory
 from etcdmanager.stored.backups.formats.wal import has_changes_after, read_log_end
@@ -175,16 +176,20 @@ class MemberJobs:
             if inspection is not None and inspection.is_replayable:
                 label = f"{order.label}; the log was replayed: {inspection.database_damage}"
                 bases = await asyncio.to_thread(none_on_error, AgentError, partial(self._add_secondary_store, backups))
-                return await self._create_salvager(backups).back_up_log(
-                    data, bases or backups, replace(order, label=label), report=report
-                )
-            if inspection is None or not inspection.log_damage or inspection.database_damage:
+                try:
+                    return await self._create_salvager(backups).back_up_log(
+                        data, bases or backups, replace(order, label=label), report=report
+                    )
+                except VerificationError as error:
+                    if error.code != "wal-unreadable" or inspection.database_damage != OUTDATED_DATABASE:
+                        raise
+            elif inspection is None or not inspection.log_damage or inspection.database_damage:
                 return await self._create_salvager(backups).back_up_unresponsive(data, order, report=report)
-            # The database alone lacks at most the last 100 ms, and the diagnosis has shown its revision.
+            # The diagnosis has shown the database's revision. Unless it is outdated, it lacks at most the last 100 ms.
             directory = DataDirectory.from_path(data)
             with translate_os_errors("read", str(directory.database)), directory.database.open("rb") as file:
                 source = await asyncio.to_thread(read_stopped_member, directory, file, running_spec.etcd_version)
-                label = f"{order.label}; only the database: {inspection.log_damage}"
+                label = f"{order.label}; only the database: {inspection.log_damage or OUTDATED_DATABASE}"
                 return await self._taker.take(source, backups, replace(order, label=label), report=report)
         finally:
             self._member.is_being_copied = False

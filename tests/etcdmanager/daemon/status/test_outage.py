@@ -20,7 +20,7 @@ from etcdmanager.operations.outage.diagnose import diagnose
 from etcdmanager.operations.outage.output import format_outage
 from etcdmanager.operations.outage.sources import LATEST, Location, Source, StoreFacts, list_fallbacks
 from etcdmanager.peering.health import STALL_DESCRIPTION
-from etcdmanager.peering.reports import Inspection, PeerLink, TrashedData
+from etcdmanager.peering.reports import OUTDATED_DATABASE, Inspection, PeerLink, TrashedData
 from etcdmanager.stored.control.pause import LeaderPause
 from tests.support.command_lines import find_parse_error
 
@@ -98,6 +98,10 @@ RECOVERIES = {
     "log that continues the backup": ([log_only("a", 230)], "recover-from-member main a"),
     "log that ends before the deltas": ([log_only("a", 205)], f"{RESTORE} --discard-newer"),
     "log that starts after the backup": ([log_only("a", 230, start=201)], f"{RESTORE} --discard-newer"),
+    "outdated database whose log starts after the backup": (
+        [member("a", 101, database_damage=OUTDATED_DATABASE, is_replayable=True, replay_start=201, last_index=230)],
+        "recover-from-member main a",
+    ),
     "log that is shorter than an intact member's": (
         [log_only("a", 230), member("b", 101, last_index=231), lost("c")],
         "recover-from-member main b",
