@@ -165,8 +165,9 @@ def test_recovery_from_surviving_member_works_even_if_that_member_also_lost_powe
         group.start("etcd-a")
         await group.until(lambda: bool(group.find_wait_reason("no-quorum", "etcd-a")), within=90)
         await wait_for_recommended_source(group, "etcd-a")
+        # After a slow formation, the lost managers count as running until their heartbeats are 30 seconds old.
         for _ in range(60):
-            if "still inspecting" not in (status := (await run_etcd_manager(group, "status")).stdout):
+            if "Next:" in (status := (await run_etcd_manager(group, "status")).stdout):
                 break
             await asyncio.sleep(1)
         assert "etcd-manager recover-from-member" in status
