@@ -57,6 +57,7 @@ from etcdmanager.stored.backups.restoring.disk_space import compute_salvage_spac
 from etcdmanager.stored.backups.restoring.local_etcd import find_etcd_for_data
 from etcdmanager.stored.backups.restoring.scratch_etcd import SCRATCH_NAME, run_scratch_etcd
 from etcdmanager.stored.backups.scratch_directory import scratch_directory
+from etcdmanager.stored.backups.storage.corruption import retry_without_corrupt_backups
 from etcdmanager.stored.backups.storage.store import BackupStore
 from etcdmanager.stored.backups.taking.take import BackupParameters, BackupTaker, describe_member, stream_file
 from etcdmanager.stored.backups.verifying import verify
@@ -156,7 +157,8 @@ class DataDirectorySalvager:
         source = DataDirectory.from_path(data_dir)
         async with self._make_room_for_copy(source) as copy:
             await _copy_with_progress(source.list_wal_files(), copy / "member/wal", report or ignore_progress)
-            await asyncio.to_thread(_write_replay_base, source, bases, DataDirectory.from_path(copy))
+            write_base = partial(_write_replay_base, source, bases, DataDirectory.from_path(copy))
+            await asyncio.to_thread(retry_without_corrupt_backups, write_base)
             return await self._back_up_copy(copy, order, report)
 
     async def back_up_member_without_quorum(
@@ -305,7 +307,7 @@ def _write_replay_base(source: DataDirectory, backups: BackupStore, copy: DataDi
     indexes, terms = read_log_terms(source.wal)
     start = find_replay_start(source, indexes)
     cluster_id = read_log_cluster_id(source.wal)
-    copy.snap.mkdir(mode=0o700, parents=True)
+    copy.snap.mkdir(mode=0o700, parents=True, exist_ok=True)
     if start == 0:
         return
     for backup in reversed(backups.list()):

@@ -34,23 +34,23 @@ WRITES = 30
 class DamagedMember:
     """An etcd that was backed up after half of its writes, was killed, and has lost the pages of its database."""
 
-    def __init__(self, room: Path, *, version: str = VERSION, snapshot_count: int = 10) -> None:
+    def __init__(self, room: Path, *, version: str = VERSION, snapshot_count: int = 10, backups: int = 1) -> None:
         self.backups = BackupStore(LocalStore(room / "store"))
         self._scratch = room / "scratch"
         spec = ClusterSpec(member_count=1, etcd_version=version)
         self._order = BackupParameters(etcd_cluster="etcd", spec=spec, reason="request")
         with running_etcd(room, version=version, arguments=(f"--snapshot-count={snapshot_count}",)) as self._etcd:
-            self.backup = asyncio.run(self._write_and_back_up())
+            self.backup = asyncio.run(self._write_and_back_up(backups))
             self._etcd.process.kill()
             self._etcd.process.wait()
         self.files = DataDirectory.from_path(self._etcd.data_dir)
         self.files.database.write_bytes(self.files.database.read_bytes()[:8192].ljust(1 << 20, b"\0"))
 
-    async def _write_and_back_up(self) -> str:
+    async def _write_and_back_up(self, backups: int) -> str:
         taker = BackupTaker(scratch=self._scratch, clock=SystemClock(), by="test")
         async with EtcdClient([self._etcd.url]) as client:
             for number in range(WRITES):
-                if number == WRITES // 2:
+                if number - WRITES // 2 in range(backups):
                     taken = await taker.take(client, self.backups, self._order)
                 await client.put(b"key-%d" % number, b"value-%d" % number)
         return taken.name
@@ -207,6 +207,14 @@ def test_log_is_not_replayed_on_a_backup_of_another_history(tmp_path, change):
 
     with pytest.raises(VerificationError, match="does not continue any verified backup"):
         member.replay()
+
+
+def test_corrupt_backup_is_skipped_for_an_older_one(tmp_path):
+    member = DamagedMember(tmp_path, backups=2)
+    newest = tmp_path / "store" / member.backups.list()[-1].text / "etcd.backup.gz"
+    newest.write_bytes(newest.read_bytes()[:-8] + b"bit rot!")
+
+    assert member.replay().keys == WRITES
 
 
 def test_corrupt_record_is_found_although_etcd_exits_before_it_reads_the_log(tmp_path):
