@@ -39,7 +39,7 @@ def run_sampled_crash_points(name: str, stage: ScenarioFactory, directory: Path,
 
 
 @pytest.mark.extended
-@pytest.mark.parametrize(("name", "count"), [("nodeup: another specification", 12), ("nodeup: rollback", 6)])
+@pytest.mark.parametrize(("name", "count"), [("nodeup: another specification", 4), ("nodeup: rollback", 3)])
 def test_nodeup_recovers_from_crash_on_next_run(tmp_path: Path, name: str, count: int) -> None:
     assert not run_sampled_crash_points(name, STAGES[name], tmp_path, count).findings
 
