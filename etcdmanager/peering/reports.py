@@ -77,7 +77,7 @@ class TrashedData:
 class Inspection:
     """The result of the checks that a manager runs while its member does not serve."""
 
-    #: The reasons why the database and the write-ahead log are unusable. Each is "" if none was found.
+    #: The reasons why etcd cannot start from the database and the write-ahead log. Each is "" if none was found.
     database_damage: str = ""
     log_damage: str = ""
     #: The number of log entries that the database lacks. Each is at most one revision.
